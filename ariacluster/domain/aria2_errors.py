@@ -19,8 +19,6 @@ class Cause(NamedTuple):
     """The partial data cannot be used by the next attempt."""
 
 
-TIMEOUT = 2
-
 CANNOT_RESUME = 8
 """aria2's code for an interrupted download from an origin without range requests."""
 

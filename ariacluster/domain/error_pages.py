@@ -32,6 +32,9 @@ _HTML = re.compile(
 _API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\s*:|(?:<\?xml[^>]*>\s*)?<Error>)')
 """The start of an error message in JSON, or in the XML of S3-compatible servers."""
 
+_OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
+"""Many web apps export HTML as .xls or .doc, and Office opens it."""
+
 _TEXT = re.compile(rb"[\t\r\n\x20-\x7e]+")
 
 
@@ -62,6 +65,8 @@ def is_page(task: Task, size: int, head: bytes) -> bool:
     one."""
     if task.spec.checksum:
         return False  # aria2 has verified it
+    if name_of(task).lower().endswith((".xls", ".doc")) and _OFFICE_EXPORT.search(head) and task.size in (0, size):
+        return False
     if _HTML.match(head) or (_API_ERROR.match(head) and b"\0" not in head):
         return True
     return bool(task.size and size < task.size // 10 and _TEXT.fullmatch(head))

@@ -10,7 +10,6 @@ from ariacluster.domain.aria2_errors import (
     FILE_SYSTEM_LIMIT,
     RANGE_MISMATCH,
     SERVER_PROBLEMS,
-    TIMEOUT,
     WRONG_CHECKSUM,
 )
 from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, origins_of
@@ -53,11 +52,6 @@ def mirror_to_try(task: Task) -> str | None:
 def had_range_mismatch(task: Task) -> bool:
     """Return whether the task may use only one connection per server, because several got different content."""
     return any(failure.code == RANGE_MISMATCH for failure in task.failures)
-
-
-def has_timed_out(task: Task) -> bool:
-    """Return whether the task's server may need more time to respond than nodes give it at first."""
-    return any(failure.code == TIMEOUT for failure in task.failures)
 
 
 class RetryAt(NamedTuple):

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 import pytest
@@ -458,6 +458,33 @@ async def test_connection_limit_is_respected(aria2: str, tmp_path: Path, connect
 
         await seen(real.downloader, A, busy, "well under way")
         assert most == connections
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("aria2", BINARIES)
+@pytest.mark.parametrize(
+    ("server", "fields", "connections"),
+    [
+        ({}, {}, 8),
+        ({}, {"connections": 3}, 3),
+        ({}, {"in_order": True}, 4),
+        ({"etag": ""}, {}, 1),
+        ({"etag": ""}, {"checksum": f"md5={'0' * 32}"}, 8),
+        ({"etag": ""}, {"options": {"split": "5"}}, 5),
+        ({"token": "9f86d081884c7d659a2feaa0"}, {}, 1),
+    ],
+)
+async def test_download_gets_more_connections_only_if_that_is_safe(
+    aria2: str, tmp_path: Path, server: dict[str, str], fields: dict[str, Any], connections: int
+) -> None:
+    """Each request outlasts the test, so a restart of the first connection would show as one more."""
+    path = "/bytes/1000000000/x"
+    async with _real(aria2, tmp_path) as real, serving() as origin:
+        urls = (origin.url(path, rate=50_000, **server),)
+        await add(real.downloader, Job(gid=A, urls=urls, folder=tmp_path / "staging" / A, **fields))
+        before = await seen(real.downloader, A, lambda download: download.connections >= connections, "connected")
+        await seen(real.downloader, A, lambda now: now.completed > before.completed + 50_000 * connections, "under way")
+        assert origin.requests[path] == connections
 
 
 @pytest.mark.integration

@@ -14,9 +14,11 @@
     cookies=1       each response sets one more cookie of 400 bytes; 400 for requests with more than 4 kB of them
     strict=S        status S for requests with an empty header
     parts=page      range requests get a web page, padded to the requested length
+    parts=zeros     range requests get zeros, with the headers of the file
     parts=S         status S for range requests
     knock=1         without the cookie `knock`, a redirect that sets it
     once=1          410 for all requests but the first, whatever its method
+    quota=N         410 after N requests
     head=S          status S for HEAD requests
     chunked=1       no Content-Length; use it with ranges=0
     etag=each       another ETag in each response; `etag=` for none
@@ -165,9 +167,9 @@ class Origin:
             return web.Response(status=int(query["head"]))
         if (self.requires_login or "login" in query) and "X-Token" not in request.headers:
             return web.Response(status=403, text="log in")
-        if "once" in query:
+        if quota := query.get("once") or query.get("quota"):
             self._used[request.path_qs] += 1
-            if self._used[request.path_qs] > 1:
+            if self._used[request.path_qs] > int(quota):
                 return web.Response(status=410, text="used")
         if "cookies" in query and len(request.headers.get("Cookie", "")) > 4096:
             return web.Response(status=400, text="Request Header Or Cookie Too Large")
@@ -212,6 +214,8 @@ class Origin:
                 if query.get("parts") == "page":
                     page = EXPIRED.ljust(stop - start)
                     return web.Response(status=206, headers=response.headers, text=page, content_type="text/html")
+                if query.get("parts") == "zeros":
+                    return web.Response(status=206, headers=response.headers, body=bytes(stop - start))
                 if "parts" in query:
                     return web.Response(status=int(query["parts"]), text="one connection only")
         if "chunked" in query:

@@ -1028,15 +1028,16 @@ async def test_urgent_task_overtakes_without_removing_downloads(site: FakeSite) 
     assert [job.gid for job in node.downloader.added] == [A, B, C]
 
 
-async def test_retry_after_a_timeout_waits_as_long_as_plain_aria2c(site: FakeSite) -> None:
+async def test_address_change_restarts_only_downloads_that_stop_moving(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.downloader.fail(A, 2, "Timeout.")
-        await until(lambda: node.row(A)() == "pending")
-        await site.commit(Assign(A, 2, node.me.id, ""))
-        await until(lambda: len(node.downloader.added) == 2)
-    assert [job.options.get("timeout") for job in node.downloader.added] == [None, "60"]
+        await site.commit(Submit(B, SPEC), Assign(B, 1, node.me.id, ""))
+        await until(lambda: node.row(B)() == "downloading")
+        node.downloader.progress(B, 10, 100, speed=5)
+        await site.commit(Register(msgspec.structs.replace(node.me, address="10.9.9.9")))
+        await until(lambda: len(node.downloader.added) == 3)
+    assert [job.gid for job in node.downloader.added] == [A, B, A]
 
 
 async def test_connection_limit_reaches_aria2(site: FakeSite) -> None:

@@ -24,10 +24,6 @@ from ariacluster_node.services.uploads import Documents
 
 log = structlog.get_logger()
 
-IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": "16M"}
-"""Other nodes can copy a running download only as far as it has no gaps. aria2 drops a connection with its unread bytes after
-each part, so the parts are large: with 1 MiB, the origin sent 9 % more than the file."""
-
 
 class PreparedTask(NamedTuple):
     """A task, its staging folder, and the name of its partial file."""
@@ -55,6 +51,8 @@ class Aria2State:
         self._crash_tracker = CrashTracker()
         self._crash_count = downloader.crash_count
         self._limits: Aria2Limits | None = None
+        self._addresses: dict[str, str] = {}
+        """This machine's address when each active download was first seen."""
         self._clock = clock
         self._secrets = secrets
         self._documents = documents
@@ -139,8 +137,6 @@ class Aria2State:
             spec = msgspec.structs.replace(spec, urls=(spec.urls[place],), options={**spec.options, **alone})
         elif retry.had_range_mismatch(task):
             spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
-        if retry.has_timed_out(task):
-            spec = msgspec.structs.replace(spec, options={"timeout": "60", **spec.options})  # aria2's default
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
         return Job(
             gid=task.id,
@@ -148,7 +144,8 @@ class Aria2State:
             document=document,
             folder=folder,
             out=out or spec.out,
-            options=IN_ORDER | spec.options if copy_placement.copies_while_downloading(spec) else spec.options,
+            options=spec.options,
+            in_order=copy_placement.copies_while_downloading(spec),
             source=task.source,
             headers=spec.headers,
             checksum=spec.checksum,
@@ -181,6 +178,16 @@ class Aria2State:
         missing = [gid for gid in self.attempts if gid not in present]
         self.attempts.update(dict.fromkeys(missing, 0))
         return missing
+
+    def forget_disconnected(self, address: str) -> list[str]:
+        """Return the downloads that have stopped moving since this machine got the new `address`, and let them start again.
+        Their connections hang without an error, and aria2 would wait for a minute."""
+        active = (one.gid for one in self.downloads.values() if one.status == "active" and not one.seeding)
+        self._addresses = {gid: self._addresses.get(gid, address) for gid in active}
+        disconnected = [gid for gid, old in self._addresses.items() if old != address and not self.downloads[gid].speed]
+        for gid in disconnected:
+            self.attempts[gid], self._addresses[gid] = 0, address
+        return disconnected
 
     async def set_limits(self, member: Member | None, settings: ClusterSettings, speed_share: int) -> None:
         """Apply the limits set for this node or for the whole cluster. `speed_share`: bytes/s, 0 for no limit."""

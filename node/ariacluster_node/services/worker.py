@@ -194,6 +194,8 @@ class Worker:
         table, me = self._replica.table, self._replica.node_id
         await self._aria2.set_limits(table.members.get(me), table.settings, self.speed_limit)
         await self._aria2.reorder(table.tasks)
+        for gid in self._aria2.forget_disconnected(table.members.get(me, self._me).address):
+            log.info("download reconnects from the new address", task=gid)
         rows, commands = self._validate_rows(table.assigned_to(me))
         rows, misplaced = self._split_misplaced(rows)
         self._keep_only(rows)

@@ -63,7 +63,6 @@ def command_line(limits: Aria2Flags, *, data: Path, secret_file: Path, rpc_port:
         # speed
         f"--max-connection-per-server={CONNECTIONS}",
         f"--split={SPLIT}",
-        "--timeout=20",  # the default waits a minute after this machine's address has changed
         "--min-split-size=1M",
         # torrents and Metalinks
         "--follow-torrent=false",  # `linked_documents` does it: aria2 computes a wrong info hash for hybrids (version 1 and 2)

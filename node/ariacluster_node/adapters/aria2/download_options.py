@@ -13,7 +13,11 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.ports.downloader import Job
 
 CONNECTIONS, SPLIT = 16, 8
-"""Default connections of a download: per server, and over all mirrors."""
+"""Default limits for the connections of a download: per server, and over all mirrors."""
+
+IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": "16M"}
+"""aria2 drops a connection with its unread bytes after each part, so the parts are large: with 1 MiB, the origin sent 9 % more
+than the file."""
 
 DEFAULT_NAME = "index.html"
 """aria2's name for the file of a link without one."""
@@ -41,6 +45,8 @@ class Aria2Job(Job, frozen=True, kw_only=True):
     """The server sends malformed header lines, which the egress proxy must remove."""
     save_metalink: bool = False
     """aria2 could not use the Metalink behind the link. Save it as `out`, so that the node can prepare it."""
+    is_split: bool = False
+    """The running download has got more connections; see `parallel_connections`."""
     restarts: int = 0
 
     @classmethod
@@ -78,6 +84,8 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those of the egress proxy."""
     options: dict[str, Any] = public_options(job.options) if job.anonymous else dict(job.options)
+    if job.in_order:
+        options = IN_ORDER | options
     headers = [options["header"]] if "header" in options else []
     headers += filter(is_public_header, job.headers) if job.anonymous else job.headers
     if job.hide_cookies and not any(header.lower().startswith("cookie:") for header in headers):

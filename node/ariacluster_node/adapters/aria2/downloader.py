@@ -5,7 +5,7 @@ import contextlib
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, PayloadToo
 from ariacluster.domain.reconcile import Download
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
-from ariacluster_node.adapters.aria2 import torrent_padding, workarounds
+from ariacluster_node.adapters.aria2 import parallel_connections, torrent_padding, workarounds
 from ariacluster_node.adapters.aria2.binary import Program, locate
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, should_seed
@@ -119,7 +119,8 @@ class Aria2Downloader:
         startable = [job for job, error in zip(jobs, errors, strict=True) if error is None]
         for job in startable:
             self._known_gids.add(job.gid)
-            self._jobs[job.gid] = job  # before the call: the download may finish before the response arrives
+            # Before the call: the download may finish before the response arrives.
+            self._jobs[job.gid] = msgspec.structs.replace(job, is_split=False)
         plain = [job for job in startable if job.document is None]
         batches = [plain[at : at + _BATCH_SIZE] for at in range(0, len(plain), _BATCH_SIZE)]
         batches += [[job] for job in startable if job.document]
@@ -139,9 +140,11 @@ class Aria2Downloader:
         """Return aria2's answers to plain jobs, or to one with a document."""
         job, rpc = jobs[0], self._supervisor.rpc
         if job.document is None:
-            return await rpc.multicall(
-                [Call("aria2.addUri", (list(one.urls), await self._egress.admit(one))) for one in jobs]
-            )
+            calls = [
+                call for one in jobs for call in parallel_connections.start_calls(one, await self._egress.admit(one))
+            ]
+            answers = zip(calls, await rpc.multicall(calls), strict=True)
+            return [answer for call, answer in answers if call.method == "aria2.addUri"]
         options = await self._egress.admit(job)
         if job.document.kind == "torrent":
             seeds = [
@@ -226,7 +229,18 @@ class Aria2Downloader:
             for gid, (entry, *others) in found.items()
             if not others and not entry.followed_by and entry.gid == gid and entry.status in _ENDED
         }
-        return await self._checked({root: self._folded(root, family) for root, family in found.items()})
+        downloads = {root: self._folded(root, family) for root, family in found.items()}
+        await self._add_connections(downloads.values())
+        return await self._checked(downloads)
+
+    async def _add_connections(self, downloads: Iterable[Download]) -> None:
+        calls = []
+        for download in downloads:
+            if (job := self._jobs.get(download.gid)) and parallel_connections.should_split(job, download):
+                self._jobs[job.gid] = msgspec.structs.replace(job, is_split=True)
+                calls.append(parallel_connections.split_call(job))
+        if calls:
+            await self._supervisor.rpc.multicall(calls)
 
     async def detail(self, gid: str) -> Detail | None:
         job = self._jobs.get(gid)

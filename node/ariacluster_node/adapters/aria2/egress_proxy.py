@@ -110,7 +110,7 @@ MAX_HOSTS = 1024
 MAX_LOOKUPS = 8
 
 LOOKUP_TIMEOUT_S, CONNECT_TIMEOUT_S = 11.0, 8.0
-"""Together less than the 20 s after which aria2 gives up without knowing why."""
+"""Together less than the minute after which aria2 gives up without knowing why."""
 
 NEXT_ADDRESS_AFTER_S = 0.25
 """RFC 8305, section 5."""

@@ -65,7 +65,7 @@ DEFAULTS: dict[str, str] = {
     "parameterized-uri": "false", "pause-metadata": "false", "piece-length": "1048576", "proxy-method": "get",
     "realtime-chunk-checksum": "true", "remote-time": "false", "remove-control-file": "false", "retry-wait": "0",
     "reuse-uri": "true", "rpc-save-upload-metadata": "false", "save-not-found": "true", "seed-ratio": "1.0",
-    "seed-time": "0", "split": "8", "stream-piece-selector": "default", "timeout": "20", "uri-selector": "feedback",
+    "seed-time": "0", "split": "8", "stream-piece-selector": "default", "timeout": "60", "uri-selector": "feedback",
     "use-head": "false", "user-agent": "aria2/1.37.0",
 }  # fmt: skip
 """Options of a download that sets none. Every node starts aria2c with these."""
