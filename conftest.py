@@ -4,6 +4,7 @@ Hypothesis runs without deadlines, because timings belong in benchmarks, and wit
 minutes.
 """
 
+import gc
 import importlib.util
 import os
 import sys
@@ -31,3 +32,11 @@ settings.load_profile("tests")
 def _own_runtime_folder(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep programs under test from finding nodes of other tests, or of this machine."""
     os.environ["XDG_RUNTIME_DIR"] = str(tmp_path_factory.mktemp("runtime"))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _short_garbage_collections() -> None:
+    """A collection that visits the objects of all earlier tests can take over a second. Raft nodes in this process would hold
+    an election."""
+    gc.collect()
+    gc.freeze()

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import gc
 import shutil
 import socket
 import threading
@@ -163,11 +162,8 @@ async def until(condition: Callable[[], bool], within: float = WITHIN_S) -> None
 
 @pytest.fixture(params=["fake", "real"])
 async def site(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Site]:
-    # The nodes run in this process. A collection that visits the objects of all earlier tests could cause an election.
-    gc.freeze()
     site = Site(request.param, tmp_path)
     yield site
-    gc.unfreeze()
     await site.down("".join(site.nodes))
     assert site.failures == []
 
