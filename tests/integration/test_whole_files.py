@@ -77,7 +77,7 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
     """First the other two nodes are stopped, so the node has no quorum. Then it is stopped and they take over the task."""
     async with origin.serving() as web, nodes.cluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
-        web.throttle(FILE, 500_000)
+        web.throttle(FILE, 50_000)
         _, made = await leader.post("/tasks", {"url": web.url(FILE)})
 
         async def runs() -> str:
@@ -88,6 +88,12 @@ async def test_download_finished_during_a_partition_completes_the_task(tmp_path:
         others = [node for node in cluster.nodes if node is not home]
         for node in others:
             node.process.pause()
+
+        async def has_no_leader() -> bool:
+            return (await home.get("/cluster"))[1]["leader"] is None
+
+        # Until then, the node would send its result, and the others would read it when they continue.
+        await processes.until(has_no_leader, "the node notices the partition", timeout=30)
         web.throttle(FILE, None)
         file = home.downloads / "film.mkv"
         await processes.until(lambda: file.is_file(), "it is published but not reported", timeout=60)
