@@ -489,6 +489,19 @@ async def test_download_gets_more_connections_only_if_that_is_safe(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("aria2", BINARIES)
+async def test_one_connection_fills_the_gaps_that_several_have_left(aria2: str, tmp_path: Path) -> None:
+    path = "/bytes/20000000/x"
+    async with _real(aria2, tmp_path) as real, serving() as origin:
+        job = Job(gid=A, urls=(origin.url(path, rate=50_000),), folder=tmp_path / "staging" / A)
+        await add(real.downloader, job)
+        await seen(real.downloader, A, lambda now: now.connections == 8 and now.completed > 500_000, "under way")
+        await add(real.downloader, msgspec.structs.replace(job, urls=(origin.url(path, etag=""),)))
+        await in_status(real.downloader, A, "complete")
+        assert hashlib.sha256((job.folder / "x").read_bytes()).hexdigest() == origin.sha256(path)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("aria2", BINARIES)
 async def test_connection_limit_applies_per_mirror(aria2: str, tmp_path: Path) -> None:
     """Each request outlasts the test, so the number of requests is the number of connections."""
     path = "/bytes/100000000/x"

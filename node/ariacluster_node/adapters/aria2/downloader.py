@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -12,17 +11,17 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_errors import FILE_SYSTEM_LIMIT, RANGE_MISMATCH
-from ariacluster.domain.aria2_options import SELECT_FILE
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, PayloadTooLarge, StartFailed, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable
 from ariacluster.domain.reconcile import Download
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster_node.adapters.aria2 import parallel_connections, torrent_padding, workarounds
 from ariacluster_node.adapters.aria2.binary import Program, locate
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags, global_options
+from ariacluster_node.adapters.aria2.completion_check import BAD_TORRENT, Fault, check_all
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, should_seed
 from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
-from ariacluster_node.adapters.aria2.linked_documents import continue_all, saved_metalink, torrent_behind_url
+from ariacluster_node.adapters.aria2.linked_documents import continue_all
 from ariacluster_node.adapters.aria2.process import Aria2Process
 from ariacluster_node.adapters.aria2.response_log import Response, ResponseLog
 from ariacluster_node.adapters.aria2.rpc import Call, Refused, Rpc
@@ -51,9 +50,6 @@ _REMOVE_POLL_S = 0.02
 
 _BATCH_SIZE = 64
 """Jobs per request. aria2 reads a request at once, and a large job has about 24 kB."""
-
-_IO_ERROR, _BAD_METALINK, _BAD_TORRENT, _BAD_OPTION = 17, 20, 25, 28
-"""aria2's error codes, used for failures that aria2 does not detect itself."""
 
 
 class Aria2Downloader:
@@ -341,11 +337,11 @@ class Aria2Downloader:
         return entries(map(_value, await rpc.multicall(_LISTS)))
 
     async def _checked(self, downloads: dict[str, Download]) -> dict[str, Download]:
-        """Detect broken torrents and Metalinks, which aria2 reports as `complete` without downloading anything."""
+        """Apply `completion_check` to the downloads that have just become complete."""
         ended = [d for d in downloads.values() if d.status == "complete" and d.gid not in self._verified]
         # Check only once: the files are moved afterwards.
         if fresh := [job for download in ended if (job := self._jobs.get(download.gid))]:
-            for job, fault in zip(fresh, await asyncio.to_thread(_faults, fresh), strict=True):
+            for job, fault in zip(fresh, await asyncio.to_thread(check_all, fresh), strict=True):
                 if isinstance(fault, Aria2Job):
                     [refusal] = await self._start_all([fault])
                     if isinstance(refusal, Unavailable):
@@ -353,7 +349,7 @@ class Aria2Downloader:
                     if refusal is None:
                         downloads[job.gid] = Download(gid=job.gid, status="waiting")
                         continue
-                    fault = _BAD_TORRENT, refusal.message
+                    fault = Fault(BAD_TORRENT, refusal.message)
                 if fault is None:
                     self._verified.add(job.gid)
                     continue
@@ -432,35 +428,6 @@ def _value(answer: Any) -> Any:
     if isinstance(answer, Refused):
         raise Unavailable(message("engine.list_refused", reason=answer.message))
     return answer
-
-
-def _faults(jobs: Sequence[Aria2Job]) -> list[tuple[int, str] | Aria2Job | None]:
-    """Check several completed downloads. Blocking."""
-    return [_fault(job) for job in jobs]
-
-
-def _fault(job: Aria2Job) -> tuple[int, str] | Aria2Job | None:
-    """Check a completed download. Return an error code and message, or the job that continues it. Blocking."""
-    if not job.folder.is_dir():
-        return _IO_ERROR, message("failure.folder_gone", folder=job.folder.name)
-    wanted = job.options.get(SELECT_FILE)
-    try:
-        if job.save_metalink:
-            return saved_metalink(job)
-        if torrent := torrent_behind_url(job):
-            return torrent
-    except (InvalidInput, PayloadTooLarge) as error:
-        return _BAD_METALINK if job.save_metalink else _BAD_TORRENT, error.message
-    except OSError as error:
-        return _IO_ERROR, message("failure.unreadable", error=error.strerror)
-    # The control file of a torrent stays when there was nothing to select.
-    if any(not (wanted and name.endswith(".aria2")) for _, _, names in os.walk(job.folder) for name in names):
-        return None
-    if wanted:
-        return _BAD_OPTION, message("failure.no_such_file", option=SELECT_FILE, number=wanted)
-    if job.document and job.document.kind == "torrent":
-        return _BAD_TORRENT, "failure.empty_torrent"
-    return workarounds.for_metalink_itself(job) or (_BAD_METALINK, "failure.empty_metalink")
 
 
 class NoDownloader:

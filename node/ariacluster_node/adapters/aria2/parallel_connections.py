@@ -52,6 +52,6 @@ def split_call(job: Aria2Job) -> Call:
 
 
 def _is_automatic(job: Aria2Job) -> bool:
-    """Return whether the node chooses the number of connections. The files of a Metalink would inherit the options of its link."""
+    """Return whether the node chooses the number of connections. A Metalink's files would inherit `reuse-uri`."""
     is_http_file = all(url.startswith("http") and not is_document(url) for url in job.urls)
     return is_http_file and job.document is None and CONNECTION_OPTIONS.isdisjoint(job.options)
