@@ -19,7 +19,10 @@ MAX_DECODINGS = 3
 _CLEAN = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]+(?::[0-9]+)?(?:/[\w~/.%+-]*(?:\?[\w~/.=&%+-]*)?)?(?<!\.)", re.ASCII)
 """Fast path: nothing to do for most links."""
 
-_INVISIBLE = re.compile("[\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u2064\u2066-\u2069\ufeff]")
+_INVISIBLE = re.compile("[\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060-\u2064\u2066-\u2069\ufeff]")
+_STRAY_JOINERS = re.compile("(?<![^\0-\x7f])[\u200c\u200d]+")
+"""After other than ASCII characters, joiners are a part of Persian and Indic words, and of emoji."""
+
 _ENTITY = re.compile(r"&(?:amp|quot|apos|lt|gt|nbsp|#[0-9]{1,6}|#[xX][0-9a-fA-F]{1,5});")
 _JSON_ESCAPE = re.compile(r"\\(?:u00|x)([2-7][0-9a-fA-F])")
 _SHELL_ESCAPE = re.compile(r"\\(?=[!-/:-@\[\]^_`{-~])")
@@ -34,7 +37,19 @@ _START = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _SCHEME = re.compile(r"(h?ttps?|hxxps?|s?ftp)[:：]([/\\／]+)", re.IGNORECASE)
-_END = re.compile('[\\s<>"`«»“”„‘’「」『』《》【】，。；！？、]')
+_SEPARATORS = '\\s<>"`«»“”„‘’「」『』《》【】，。；！？、'
+_END = re.compile(f"[{_SEPARATORS}]")
+_UNSAFE = re.compile(rf"[{_SEPARATORS}\\\u200c\u200d]")
+_WORD = re.compile(f"[^{_SEPARATORS}]+")
+_NEXT_LINK = rf"(?!(?<=&tr=|&[wxa]s=)[hf])(?!www\.[\w.-]{{1,253}}(?![\w./:-])){_START.pattern}"
+"""The trackers and sources of a magnet link, and sites in a file name, are not links of their own."""
+
+_LINE_END = re.compile(rf"[\r\n\t<>`]|{_NEXT_LINK}", _START.flags)
+_MAGNET_END = re.compile(f'["«»“”]|{_LINE_END.pattern}', _START.flags)
+_URL_END = re.compile(f"{_MAGNET_END.pattern}|{_START.pattern}", _START.flags)
+"""The latest end of a link that begins the text, and of a magnet link or another link inside the text."""
+
+_HAS_PATH = re.compile(r"[\w\]][/\\]")
 _CLOSING = {")": "(", "]": "[", "}": "{"}
 
 _HASH = re.compile(r"(?:(?:urn:)?btih:)?([0-9A-Fa-f]{40})")
@@ -50,7 +65,7 @@ _FILE_TYPES = BINARY | {
     "txt", "xml",
 }  # fmt: skip
 
-_PUNCTUATION = ".,;:!?'\"*_…"
+_PUNCTUATION = ".,;:!?'\"*…"
 """Follows links in sentences."""
 
 _WRAPPED_CHARS = 60
@@ -72,7 +87,7 @@ def find_links(text: str) -> list[str]:
     """Return the links in `text` in order, cleaned up, without duplicates."""
     if _CLEAN.fullmatch(text):
         return [text]
-    text = _unescape(_INVISIBLE.sub("", text)).strip()
+    text = _unescape(_STRAY_JOINERS.sub("", _INVISIBLE.sub("", text))).strip()
     links: list[str] = []
     at = 0
     while found := _START.search(text, at):
@@ -113,23 +128,23 @@ def _end_of(text: str, start: int) -> int:
     """Return the end of the link that begins at `start`."""
     is_magnet = lower(text[start : start + 6]) == "magnet"
     end = _token_end(text, start)
-    if is_magnet:
-        # Names in magnet links often have unescaped spaces.
-        while text[end : end + 1] in (" ", "\xa0") and not _START.match(text, end + 1):
-            end = _token_end(text, end + 1)
-    elif text[end : end + 1] in (" ", "\xa0"):
-        end += _spaced_part(text[start:end], _line_rest(text, end), is_first=start == 0)
+    if is_magnet:  # its name is often not escaped
+        end += len(_text_until(_MAGNET_END if start else _LINE_END, text, end))
+    elif _HAS_PATH.search(text, start, end) and (start == 0 or text[end : end + 1] in " \xa0【《「"):
+        rest = _text_until(_URL_END if start else _LINE_END, text, end)
+        end += _unescaped_part(text[start:end], rest, is_first=start == 0)
     link = text[start:end]
     if start == 0 and end == len(text):
         bare = link.rstrip(_PUNCTUATION + ")]}>")
-        return len(bare if _has_file_type(bare) else link.rstrip("\"',;"))
+        return len(bare if _has_file_type(bare) and "?" not in bare else link.rstrip("\"',;"))
     before = text[start - 1 : start]
     if before == "'":
         link = link.partition("'")[0]
     link = link.partition("[/")[0]  # BBCode
     if not is_magnet or before in "([{=":
         link = _inside_brackets(link)
-    return start + len(link.rstrip(_PUNCTUATION))
+    # Signatures and other tokens in base64 can end with an underscore.
+    return start + len(link.rstrip(_PUNCTUATION + "_" if before == "_" else _PUNCTUATION))
 
 
 def _token_end(text: str, start: int) -> int:
@@ -137,23 +152,26 @@ def _token_end(text: str, start: int) -> int:
     return found.start() if found else len(text)
 
 
-def _line_rest(text: str, start: int) -> str:
-    """Return the rest of the line up to the next link or quotation mark."""
-    following = _START.search(text, start)
-    rest = text[start : following.start() if following else len(text)]
-    return re.split('[\r\n\t<>"`«»“”]', rest, maxsplit=1)[0].rstrip()
+def _text_until(end: re.Pattern[str], text: str, start: int) -> str:
+    found = end.search(text, start)
+    return text[start : found.start() if found else len(text)].rstrip()
 
 
-def _spaced_part(link: str, rest: str, *, is_first: bool) -> int:
-    """Return how many characters of `rest` belong to a link with unescaped spaces: up to the first file type. Without one,
-    all of them, but only if the text begins with the link."""
+def _unescaped_part(link: str, rest: str, *, is_first: bool) -> int:
+    """Return how many characters of `rest` belong to a link with unescaped spaces or punctuation: up to the last field of its
+    query, or up to the first file type. Without one, all of them, but only if the text begins with the link."""
+    if is_first and "?" in link and (query := re.match(r'.*&[\w-]+=\S*|"\S*[]}]', rest)):
+        return query.end()
     if _has_file_type(link.rstrip(_PUNCTUATION + ")]}")):
         return 0
-    for word in re.finditer(r"\S+", rest):
+    for word in _WORD.finditer(rest):
         bare = word[0].rstrip(_PUNCTUATION + ")]}")
-        if _has_file_type(bare):
+        if _has_file_type(f"name{bare}"):  # the word may be only the extension
             return word.start() + len(bare)
-    return len(rest) if is_first and not re.search("[?&=]|/$", link) else 0
+    if not is_first or re.search("[?&=]", link):
+        return 0
+    continues = not link.endswith("/") if rest[:1] in " \xa0" else re.search(r"\.[A-Za-z0-9]{1,5}(?:$|\?)", rest)
+    return len(rest) if continues else 0
 
 
 def _has_file_type(text: str) -> bool:
@@ -182,7 +200,7 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
         return _clean_magnet(link)
     if scheme in ("thunder", "flashget", "qqdl"):
         inner = _packed_link(link)
-        return _clean(inner, is_packed=True) if not is_packed and _START.match(inner) else link
+        return _clean(inner, is_packed=True) if not is_packed and _START.match(inner) else _escape(link)
     if lower(link[:4]) == "www.":
         link = f"http://{link}"
     found = _SCHEME.match(link)
@@ -199,7 +217,11 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
         address = re.sub(";type=[aidAID]$", "", address)  # RFC 1738; aria2 takes it for a part of the name
     # More than two slashes mean that the host is missing.
     link = f"{scheme}:{'//' if len(slashes) < 3 else '///'}{_ascii_host(address)}{question}{query}"
-    return re.sub(r"\s", "%20", link)
+    return _escape(link)
+
+
+def _escape(link: str) -> str:
+    return _UNSAFE.sub(lambda found: quote(found[0]), link.replace("\xa0", " "))
 
 
 def _ascii_host(address: str) -> str:
@@ -214,6 +236,7 @@ def _ascii_host(address: str) -> str:
             host = idna.encode(name, uts46=True).decode() + colon + port
         except idna.IDNAError:
             return address
+    login = login.replace("@", "%40")  # aria2 takes one in the password for the end of the login
     return f"{login}{at}{lower(host)}{address[len(authority) :]}"
 
 
@@ -228,7 +251,7 @@ def _packed_link(link: str) -> str:
 
 
 def _clean_magnet(link: str) -> str:
-    """Return the magnet link with its parts in the usual order and escaped once; unchanged if it has no info hash."""
+    """Return the magnet link with its parts in the usual order and escaped once; only escaped if it has no info hash."""
     link = re.sub(r"&tr\.[0-9]+=", "&tr=", link)  # aria2 ignores numbered trackers
     if _WELL_FORMED.fullmatch(link):
         return link
@@ -237,7 +260,7 @@ def _clean_magnet(link: str) -> str:
         if built := _build_magnet(query):
             return built
         query = decoded(query)
-    return link
+    return _escape(link)
 
 
 def _build_magnet(query: str) -> str:
@@ -250,5 +273,5 @@ def _build_magnet(query: str) -> str:
                 return ""
             topic = topic or next(iter(_TOPIC.findall(value)), "")
         elif key and value:
-            others.append(f"{key}={quote(value if key == 'dn' else value.split()[0], safe='', errors='replace')}")
+            others.append(f"{key}={quote(value if key == 'dn' else _END.split(value)[0], safe='', errors='replace')}")
     return "&".join([f"magnet:?xt=urn:btih:{topic}", *others]) if topic else ""

@@ -3,7 +3,7 @@
 The replicated state stores URLs as text and parses them whenever a task changes. `urllib.parse` raises `ValueError` for
 some URLs, and which ones depends on the Python version, so the states of two nodes could differ.
 
-The parts are those of RFC 3986, appendix B. As in aria2, the login ends at the last `@` before the path.
+The parts are those of RFC 3986, appendix B. As in browsers, the login ends at the last `@` before the path.
 """
 
 import re

@@ -1,7 +1,7 @@
 """Links as people paste them."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
@@ -23,6 +23,20 @@ FILE = "https://one.example/f.iso"
         ("https://one.example/My File.zip", "https://one.example/My%20File.zip"),
         ("https://one.example/a b", "https://one.example/a%20b"),
         (f"https://one.example/{'x' * 60}\n{'y' * 60}\nz.zip", f"https://one.example/{'x' * 60}{'y' * 60}z.zip"),
+        # punctuation inside the link
+        ("http://a/【组】动画，1.mkv", "http://a/%E3%80%90组%E3%80%91动画%EF%BC%8C1.mkv"),
+        ("下载：http://a/《书》.pdf，谢谢", "http://a/%E3%80%8A书%E3%80%8B.pdf"),
+        ("http://a/Ada’s film.ass", "http://a/Ada%E2%80%99s%20film.ass"),
+        ("http://a/b\u3000c.zip", "http://a/b%E3%80%80c.zip"),
+        ("http://a/\u06cc\u200c\u062e.pdf", "http://a/\u06cc%E2%80%8C\u062e.pdf"),
+        ("http://a/Film - www.site.example.mkv", "http://a/Film%20-%20www.site.example.mkv"),
+        ('http://a/f.zip?d=inline; name="f"&sig=1 (4 GB)', "http://a/f.zip?d=inline;%20name=%22f%22&sig=1"),
+        ('http://a/f?q={"b":1}', "http://a/f?q={%22b%22:1}"),
+        ("http://a/f.zip?size=1,2&ids=[3]", "http://a/f.zip?size=1,2&ids=[3]"),
+        ("wget 'http://a/f.zip?Signature=Ab__'", "http://a/f.zip?Signature=Ab__"),
+        (f"_{FILE}_", FILE),
+        ("http://a/s/1ab，提取码：xy", "http://a/s/1ab"),
+        ("ftp://me@mail.example:p@ss@a/f", "ftp://me%40mail.example:p%40ss@a/f"),
         # scheme and host
         ("HTTPS://One.Example/F.iso", "https://one.example/F.iso"),
         ("FTP://one.example/F", "ftp://one.example/F"),
@@ -79,6 +93,9 @@ FILE = "https://one.example/f.iso"
         (f"magnet:?xt.1=urn:btih:{HASH}&xt.2=urn:sha1:x", MAGNET),
         (f"magnet:?xt=urn:btmh:1220aa&xt=urn:btih:{HASH}", f"magnet:?xt=urn:btmh:1220aa&xt=urn:btih:{HASH}"),
         (f'<a href="{MAGNET}&dn=a film">x</a>', f"{MAGNET}&dn=a%20film"),
+        (f"{MAGNET}&dn=[ www.a.example ] b", f"{MAGNET}&dn=%5B%20www.a.example%20%5D%20b"),
+        (f'{MAGNET}&dn=a’s "b"&tr=http://t', f"{MAGNET}&dn=a%E2%80%99s%20%22b%22&tr=http%3A%2F%2Ft"),
+        (f"链接：{MAGNET}&dn=【a】&tr=udp://t，谢谢", f"{MAGNET}&dn=%E3%80%90a%E3%80%91&tr=udp%3A%2F%2Ft"),
         (HASH, MAGNET),
         (f"btih:{HASH.upper()}", MAGNET),
     ],
@@ -121,6 +138,7 @@ parts = st.sampled_from([*SNIPPETS.split(), HASH, " ", "\n", "\ud800", "\0"])
 
 
 @given(st.lists(parts | st.characters(), max_size=12).map("".join))
+@example("/magnet:? ?")
 def test_clean_link_stays_as_it_is(text: str) -> None:
     for link in find_links(text):
         if "%25" not in link.lower():
