@@ -7,6 +7,8 @@ from email.header import decode_header, make_header
 from posixpath import splitext
 from urllib.parse import unquote_to_bytes
 
+from ariacluster.domain.error_pages import is_binary
+from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.url_parser import decoded, lower, split
 
 MAX_NAME_BYTES = 255
@@ -15,17 +17,25 @@ MAX_NAME_BYTES = 255
 MAX_PARTIAL_NAME_BYTES = MAX_NAME_BYTES - len(".aria2__temp")
 """Limit while a download runs: aria2 adds this suffix for its control file."""
 
-SCRIPTS = frozenset({"asp", "aspx", "cgi", "do", "jsp", "php", "php5", "pl"})
+SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
 """Extensions of server-side scripts, which say nothing about the file that they send."""
 
-_PARAMETER = re.compile(r"""\s*([^\s=;"]+)\s*=\s*(?:"((?:\\.|[^"\\])*)(?:"|$)[^;]*|([^;]*))(?:;|$)""", re.DOTALL)
+_PARAMETER = re.compile(
+    r"""\s*([^\s=;"]+)\s*=\s*(?:"((?:\\.|[^"\\]|"(?=[^;="]*"))*)(?:"|$)[^;]*|([^;]*))(?:;|$)""", re.DOTALL
+)
+_DISPOSITION_TYPE = re.compile(r"^(?:attachment|inline)[\s,:]+|, ?(?:attachment|inline)(?=;)", re.IGNORECASE)
+"""The type without its semicolon, or at the start of a second header that a proxy has joined to the first."""
+
+_CHINESE = re.compile(rb"[\x80-\xff]{4}|(?<![A-Za-z\x80-\xff])[\x80-\xff]{2}")
+"""Two accented letters inside a word, as in "Größe", would be valid GB 2312, too."""
+
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def name_from_header(header: bytes) -> str:
     """Return the file name in a Content-Disposition header, or an empty string."""
-    if not (fields := _fields(_decode(header))):
+    if not (fields := _fields(_DISPOSITION_TYPE.sub("", _decode(header)))):
         return ""
     extended = fields.get("filename*", "")
     if name := to_file_name(_extended(extended)):
@@ -37,6 +47,8 @@ def name_from_header(header: bytes) -> str:
 def name_after_redirect(link: str, saved_as: str) -> str:
     """Choose between the name in a link and the one in the address that it redirects to, which is often only a hash."""
     name = to_file_name(decoded(split(link).path))
+    if is_binary(saved_as) and not is_binary(name) and not has_token(saved_as):
+        return saved_as  # the link ends in a version number or the name of a page
     return saved_as if not name or (_has_type(saved_as) and not _has_type(name)) else name
 
 
@@ -78,7 +90,7 @@ def numbered(name: str, number: int) -> str:
 
 def _decode(header: bytes) -> str:
     """Decode as UTF-8, which most servers send, or as the old character sets of China and Western Europe."""
-    for charset in ("utf-8", "gb2312"):
+    for charset in ("utf-8", "gb2312") if _CHINESE.search(header) else ("utf-8",):
         try:
             return header.decode(charset)
         except UnicodeDecodeError:
@@ -119,7 +131,7 @@ def _continuation(fields: dict[str, str], number: int) -> str | None:
 
 def _plain(value: str) -> str:
     """Decode what browsers accept besides the standard: encoded words (RFC 2047) and percent escapes."""
-    if len(value) > 2 and value[0] == value[-1] == "'":
+    if len(value) > 2 and value[0] == value[-1] and value[0] in "'\"":
         value = value[1:-1]
     if _ENCODED_WORD.search(value):
         try:
