@@ -289,6 +289,8 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
             yield PublishFiles(task)
         case "active" if download.seeding:
             yield PublishFiles(task)
+        case "error" if download.completed and task.state is TaskState.QUEUED and task.data_node is None:
+            yield ReportStarted(task, download.total)  # only a started task keeps its partial data
         case "error" | "removed":
             yield ReportFailed(task, download)
         case "active" if task.state is TaskState.QUEUED or 10 * download.total > 11 * task.size:

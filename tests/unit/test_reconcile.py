@@ -320,3 +320,9 @@ def test_equal_actions_are_batched() -> None:
         [[gone]],
     ]
     assert batch_by_kind([]) == []
+
+
+def test_download_that_fails_between_two_polls_reports_its_start_first() -> None:
+    failed = Download(gid="t", status="error", completed=5, total=9)
+    assert planned(QUEUED, failed, 2, BARE, None) == [ReportStarted(QUEUED, 9)]
+    assert planned(RUNNING, failed, 2, BARE, None) == [ReportFailed(RUNNING, failed)]
