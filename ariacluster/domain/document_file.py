@@ -82,6 +82,14 @@ def _shorten(name: str) -> str:
     return stem + mark + extension
 
 
+def may_be_torrent(head: bytes) -> bool:
+    """Return whether a file begins like a torrent, which may be compressed."""
+    try:
+        return (zlib.decompressobj(wbits=31).decompress(head, 1) if head.startswith(GZIP) else head[:1]) == b"d"
+    except zlib.error:
+        return False
+
+
 def decompress(kind: str, data: bytes) -> bytes:
     """Decompress a document: some sites serve them compressed with gzip."""
     if not data.startswith(GZIP):

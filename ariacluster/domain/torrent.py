@@ -4,6 +4,7 @@ The largest accepted torrent takes a tenth of a second: call this in a thread.
 """
 
 import hashlib
+import re
 from itertools import dropwhile
 from typing import NamedTuple, TypeAlias
 
@@ -12,8 +13,8 @@ from ariacluster.messages import message
 
 Value: TypeAlias = "int | bytes | list[Value] | dict[bytes, Value] | None"
 
-MAX_DEPTH = 16
-"""Nesting of lists and dictionaries; a torrent needs five levels."""
+MAX_DEPTH = 48
+"""Nesting of lists and dictionaries; a torrent needs five levels, and a hybrid one more for each folder in a path."""
 
 MAX_VALUES = 500_000
 """Values in one document: a hundred thousand files need four each. More would need many times the document's size in
@@ -26,6 +27,9 @@ SHA1_BYTES = 20
 
 MAX_TRACKERS = 100
 """Tiers of trackers that are read; aria2 reads them all, but nobody looks at more."""
+
+_PADDING_PATH = re.compile(r"^\.(?:pad|____padding_file)/[0-9]+$|(?:^|/)_____padding_file_")
+"""The padding of libtorrent and BitComet, which may lack the attribute of BEP 47."""
 
 
 class TorrentFile(NamedTuple):
@@ -128,7 +132,7 @@ def _files(info: dict[bytes, Value], name: str) -> tuple[tuple[TorrentFile, ...]
         path = _path(parts, "torrent.field_path")
         attributes = entry.get(b"attr")
         padding = isinstance(attributes, bytes) and b"p" in attributes
-        padding |= path.startswith("_____padding_file_")  # BitComet, before BEP 47
+        padding |= bool(_PADDING_PATH.search(path))
         files.append(TorrentFile(path, _length(entry.get(b"length")), padding))
     return tuple(files), False
 

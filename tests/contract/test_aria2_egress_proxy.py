@@ -188,9 +188,9 @@ async def test_torrent_finds_its_tracker_and_web_seed_through_the_egress(
     if scheme == "uploaded":
         download = await bench.download(document=file_of("torrent", torrent.data, {}))
     else:
-        link = bench.origin.put("/x.torrent", gzip.compress(torrent.data), "application/x-bittorrent")
+        link = bench.origin.put("/get.php", gzip.compress(torrent.data), "application/x-bittorrent")
         download = await bench.download(f"{link}?login=1", **SECRETS)
-        del bench.origin.seen["/x.torrent"]
+        del bench.origin.seen["/get.php"]
         assert not got_secrets(bench.origin)
     assert download.status == "complete", download
     assert bench.origin.seen["/announce"], "the tracker was asked"

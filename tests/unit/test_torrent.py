@@ -149,3 +149,17 @@ def test_bencoded_values_round_trip() -> None:
 def test_empty_first_part_of_a_path_is_ignored() -> None:
     data = b"d4:infod5:filesld6:lengthi0e4:pathl0:1:aeee4:name1:t12:piece lengthi1e6:pieces0:ee"
     assert read_torrent(data).files[0].path == "a"
+
+
+@pytest.mark.parametrize("path", [[".pad", "3"], [".____padding_file", "0"], ["disc", "_____padding_file_0_"]])
+def test_padding_without_attribute_is_recognized_by_its_path(path: list[str]) -> None:
+    assert (
+        read_torrent(torrent(length=None, files=[{"length": 5, "path": ["a"]}, {"length": 3, "path": path}])).size == 5
+    )
+
+
+def test_hybrid_torrent_with_deep_folders_is_accepted(tmp_path: Path) -> None:
+    folder = tmp_path.joinpath(*"a" * 20)
+    folder.mkdir(parents=True)
+    (folder / "b").write_bytes(b"1")
+    assert read_torrent(make_hybrid(tmp_path).data).size == 1

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from ariacluster.domain.credentials import LOGIN_OPTIONS, is_trusted
-from ariacluster.domain.document_file import DocumentFile, decompress, file_of
+from ariacluster.domain.document_file import DocumentFile, decompress, file_of, may_be_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
@@ -22,6 +22,9 @@ from ariacluster_node.adapters.aria2.download_options import Aria2Job, options_o
 from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
 from ariacluster_node.adapters.aria2.rpc import Call, Rpc
 from ariacluster_node.adapters.aria2.status import Entry
+
+_HEAD_BYTES = 1024
+"""Enough to decompress the first byte of a gzip file."""
 
 
 async def continue_all(
@@ -126,8 +129,8 @@ def torrent_behind_url(job: Aria2Job) -> Aria2Job | None:
             raise InvalidInput(message("document.too_large", most=MAX_DOCUMENT))
         return None
     with open(path, "rb", buffering=0) as file:
-        data = file.read(1)
-        if data != b"d" and not named:
+        data = file.read(_HEAD_BYTES)
+        if not (named or may_be_torrent(data)):
             return None
         data += file.read()
     try:
