@@ -98,6 +98,9 @@ REFUSED = CAUSES[NO_CONNECTION]
 
 UNTRUSTED = Cause(O, False, "failure.certificate")
 
+HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
+"""Retried, because aria2 reports a dropped connection in the same words as an unsupported protocol."""
+
 UNKNOWN = Cause(O, True, "failure.unknown")
 
 
@@ -114,6 +117,8 @@ def cause(code: int, text: str) -> Cause:
         return by_status
     if code == 1 and _CERTIFICATE.search(text):
         return UNTRUSTED
+    if code == 1 and "SSL/TLS handshake failure" in text:
+        return HANDSHAKE_FAILED
     if code == 1 and "Failed to establish connection" in text:
         return REFUSED
     if code == 1 and text.startswith("SSH authentication failure"):

@@ -316,3 +316,7 @@ def test_retry_after_applies_only_to_throttling() -> None:
 
 def test_wrong_sftp_password_is_not_retried() -> None:
     assert not cause(1, "SSH authentication failure: Authentication failed (username/password)").retryable
+
+
+def test_failed_handshake_is_a_tls_error() -> None:
+    assert cause(1, "SSL/TLS handshake failure: protocol error").message == "failure.tls"
