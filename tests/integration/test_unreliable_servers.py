@@ -1,6 +1,7 @@
 """Servers that drop connections, go offline or send the wrong content, on real nodes."""
 
 import asyncio
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -214,6 +215,14 @@ async def test_unknown_host_is_shown_as_the_reason(tmp_path: Path) -> None:
         [node] = cluster.nodes
         task = await submit(node, "http://no-such-host.invalid/x")
         await wait_for_reason(node, task, "no-such-host.invalid:80 cannot be reached. Next attempt in")
+
+
+async def test_metalink_waits_for_its_unreachable_mirror(tmp_path: Path) -> None:
+    document = METALINK.format(size=5, url=f"http://127.0.0.1:{ports.free_port()}/disk.iso").encode()
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        _, task = await node.post("/tasks", {"metalink": b64encode(document).decode(), "max_attempts": 1})
+        await wait_for_reason(node, task["id"], "be reached. Next attempt in")
 
 
 async def test_file_of_unknown_size_that_outgrows_the_disks_fails(tmp_path: Path) -> None:

@@ -174,7 +174,9 @@ class EgressProxy:
         urls = [split(url) for url in job.urls]
         # aria2 itself would wait minutes for a dead name server.
         needs_lookup = any("http" in url.scheme and not _address_of(url.host) for url in urls)
-        if self._allow_local and not (needs_lookup or job.has_secrets or job.padding_seeds or job.repair_headers):
+        # For a Metalink, aria2 doesn't report that the mirrors are unreachable.
+        needs_proxy = job.metalink_mirrors or job.has_secrets or job.padding_seeds or job.repair_headers
+        if self._allow_local and not (needs_lookup or needs_proxy):
             return options
         route = route_of(job.options, self._proxies)._replace(repair_headers=job.repair_headers)
         if job.sends_secrets:
