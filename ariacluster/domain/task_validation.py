@@ -233,8 +233,11 @@ def _text(value: Any, field: str) -> str:
 
 
 def _printable(text: str) -> bool:
-    """Like `str.isprintable`, but accept unassigned characters: a newer Python on another node may know them."""
-    return text.isprintable() or all(sign.isprintable() or unicodedata.category(sign) == "Cn" for sign in text)
+    """Like `str.isprintable`, but accept all spaces, the joiners in words and emoji, and unassigned characters: a newer
+    Python on another node may know them."""
+    return text.isprintable() or all(
+        sign.isprintable() or sign in "\u200c\u200d" or unicodedata.category(sign) in ("Cn", "Zs") for sign in text
+    )
 
 
 def _name(out: str, field: str) -> str:
@@ -287,6 +290,13 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
         _check_option_value(key, text, field)
         checked[key] = text
     return checked
+
+
+def shorten_trackers(name: str, value: str) -> str:
+    """Cut a list of trackers after the last one that fits."""
+    if name != "bt-tracker" or len(value) <= MAX_OPTION_CHARS:
+        return value
+    return value[: MAX_OPTION_CHARS + 1].rpartition(",")[0]
 
 
 def _check_option_value(key: str, text: str, field: str) -> None:

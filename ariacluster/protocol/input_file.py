@@ -14,7 +14,9 @@ import msgspec
 from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS, PROCESS_OPTIONS
 from ariacluster.domain.aria2_options import ALLOWED, REFUSED
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_names import fit
 from ariacluster.domain.pasted_links import find_links, have_same_name
+from ariacluster.domain.task_validation import shorten_trackers
 from ariacluster.messages import message
 from ariacluster.protocol.requests import TaskCreate
 
@@ -56,7 +58,7 @@ class InputEntry(NamedTuple):
             defaults,
             url=None,
             urls=self.urls,
-            out=out.name if out else defaults.out,
+            out=fit(out.name) if out else defaults.out,
             dir=folder,
             checksum=self.checksum or defaults.checksum,
             headers=[*defaults.headers, *self.headers],
@@ -163,18 +165,22 @@ def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
     match key:
         case "out":
             return entry._replace(out=value)
-        case "dir" if not value.startswith(("/", "~")) and value[1:2] != ":":
-            return entry._replace(folder=value)
+        case "dir" if not value.startswith(("/", "\\", "~", "${HOME}")) and value[1:2] != ":":
+            return entry._replace(folder=value.replace("\\", "/"))
         case "checksum":
             return entry._replace(checksum=value)
         case "pause":
             return entry._replace(paused=value == "true")
         case "max-connection-per-server" if value.isdecimal() and int(value[:3]) > 16:
             _append(entry.skipped, key)  # the aria2 in Motrix allows more
+        case "min-split-size" if re.fullmatch("[0-9]{1,3}[Kk]", value):
+            _append(entry.skipped, key)  # patched builds of aria2 allow less than 1M
+        case "dry-run" | "header" | "load-cookies" | "select-file" if value in ("", "false"):
+            pass
         case "header":
             _append(entry.headers, value)
         case _ if key in ALLOWED or key in NEEDED or (entry.urls and key not in _KNOWN):
-            entry.options[key] = value
+            entry.options[key] = shorten_trackers(key, value)
         case _:
             _append(entry.skipped, key)
     return entry

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task_validation import validate_task
 from ariacluster.messages import to_text
 from ariacluster.protocol.input_file import MAX_LINE_CHARS, parse, read
 from ariacluster.protocol.requests import TaskCreate
@@ -126,3 +127,27 @@ def test_list_of_another_download_manager_is_adapted() -> None:
     task = entry.to_task(TaskCreate())
     assert (task.dir, task.out, task.options) == ("apps", "one.iso", {})
     assert entry.skipped == ["max-connection-per-server", "disk-cache"]
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        pytest.param("bt-tracker=" + ",".join(["udp://tracker.example:6969/announce"] * 200), id="many trackers"),
+        pytest.param(f"out={'文' * 100}.mp4", id="long name"),
+        "out=第1話\u3000始まり\xa0👩\u200d💻.mp4",
+        "min-split-size=4K",
+        "dry-run=false",
+        "select-file=",
+        "header=",
+        r"dir=films\new",
+    ],
+)
+def test_usual_option_in_a_list_gives_a_valid_task(option: str) -> None:
+    [entry] = parse(f"http://a/1\n {option}")
+    task = entry.to_task(TaskCreate())
+    validate_task(urls=entry.urls, out=task.out, headers=task.headers, options=task.options | {"dir": task.dir})
+
+
+@pytest.mark.parametrize("folder", ["${HOME}/Downloads", r"\\nas\films", r"D:\films"])
+def test_absolute_folder_is_skipped(folder: str) -> None:
+    assert parse(f"dir={folder}\nhttp://a/1")[0].skipped == ["dir"]

@@ -10,7 +10,7 @@ from ariacluster.domain.aria2_options import ALLOWED, SELECT_FILE, parse_ranges
 from ariacluster.domain.credentials import display_option
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.domain.task_validation import MAX_OPTION_CHARS
+from ariacluster.domain.task_validation import shorten_trackers
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
 
 ROOT = "/downloads"
@@ -111,7 +111,7 @@ def task_fields(options: Mapping[str, str], *, is_document: bool) -> dict[str, A
     if "checksum" in options and not is_document:
         fields["checksum"] = options["checksum"]
     fields["options"] = {
-        name: None if value in ("", DEFAULTS.get(name)) else _shortened(name, value)
+        name: None if value in ("", DEFAULTS.get(name)) else shorten_trackers(name, value)
         for name, value in options.items()
         if name in ALLOWED and name != "header" and REDACTED not in value and _is_usable(name, value)
     }
@@ -126,13 +126,6 @@ def _is_usable(name: str, value: str) -> bool:
         except InvalidInput:
             return False
     return True
-
-
-def _shortened(name: str, value: str) -> str:
-    """Cut a list of trackers after the last one that fits."""
-    if name != "bt-tracker" or len(value) <= MAX_OPTION_CHARS:
-        return value
-    return value[: MAX_OPTION_CHARS + 1].rpartition(",")[0]
 
 
 def options_of(task: Task) -> dict[str, str]:
