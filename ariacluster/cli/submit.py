@@ -1,5 +1,7 @@
 """Read URLs, files and lists; submit them in batches."""
 
+import codecs
+import os
 import re
 import sys
 from base64 import b64encode
@@ -21,7 +23,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.pasted_links import find_links
 from ariacluster.domain.task import MAX_DOCUMENT, Copies, Priority
-from ariacluster.protocol.input_file import parse
+from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster.protocol.resources import TaskResource
@@ -285,14 +287,23 @@ def requests_from_file(path: str, common: TaskCreate) -> list[TaskRequest]:
         raise typer.BadParameter(error.detail, param_hint="--input-file") from None
     name = "stdin" if path == "-" else path
     return [
-        TaskRequest(entry.to_task(common), f"{name}:{entry.line}: {entry.urls[0]}", entry.skipped) for entry in entries
+        TaskRequest(_task_of(entry, common), f"{name}:{entry.line}: {entry.urls[0]}", entry.skipped)
+        for entry in entries
     ]
+
+
+def _task_of(entry: InputEntry, common: TaskCreate) -> TaskCreate:
+    """Return the task for an entry of a list. aria2's sessions list torrents and Metalinks by their paths."""
+    task, source = entry.to_task(common), entry.urls[0]
+    if _document_kind(source) and os.path.isfile(source):
+        return _request_for(source, msgspec.structs.replace(task, urls=None, out=None)).task
+    return task
 
 
 def _read(path: str) -> str:
     try:
         data = sys.stdin.buffer.read() if path == "-" else Path(path).expanduser().read_bytes()
-        return data.decode()
+        return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")  # PowerShell writes UTF-16
     except OSError as error:
         raise typer.BadParameter(f"Can't read {path}: {error.strerror}.", param_hint="--input-file") from None
     except UnicodeDecodeError:

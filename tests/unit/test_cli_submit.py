@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from ariacluster.cli.submit import MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
@@ -154,3 +155,13 @@ async def test_empty_input_file_adds_nothing(fake: FakeNode, run: Run, tmp_path:
     (tmp_path / "empty").write_text("# nothing\n")
     ran = await run("add", "-i", str(tmp_path / "empty"))
     assert (ran.code, ran.out) == (0, "") and "Nothing was added" in ran.err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+async def test_session_uploads_its_torrent_files(fake: FakeNode, run: Run, tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "a.torrent").write_bytes(b"d4:infode")
+    session = tmp_path / "aria2.session"
+    session.write_text(f"{tmp_path}/a.torrent\n pause=true\n{tmp_path}/deleted.torrent\n", encoding)
+    ran = await run("add", "-i", str(session))
+    assert [(task.document, task.status) for task in fake.tasks.values()] == [("torrent", "paused")]
+    assert ran.code == 1 and "deleted.torrent" in ran.err
