@@ -99,7 +99,6 @@ REFUSED = CAUSES[NO_CONNECTION]
 UNTRUSTED = Cause(O, False, "failure.certificate")
 
 HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
-"""Retried, because aria2 reports a dropped connection in the same words as an unsupported protocol."""
 
 UNKNOWN = Cause(O, True, "failure.unknown")
 
@@ -107,6 +106,13 @@ UNKNOWN = Cause(O, True, "failure.unknown")
 _CERTIFICATE = re.compile(
     r"SSL/TLS handshake failure:.*(certificate|signed|issuer|host ?name|expired|activated|revoked)", re.I
 )
+_TLS_MISMATCH = re.compile(r"SSL/TLS handshake failure:.*(protocol error|unexpected TLS packet|fatal alert)")
+
+
+def is_tls_mismatch(text: str) -> bool:
+    """Return whether the server seems to support none of aria2's TLS versions, or no TLS. With OpenSSL, aria2 uses the same
+    words if the server just closes the connection."""
+    return _TLS_MISMATCH.search(text) is not None
 
 
 def cause(code: int, text: str) -> Cause:

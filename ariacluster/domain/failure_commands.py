@@ -51,6 +51,8 @@ def _judge(state: StateStore, task: Task, command: Fail | Release, at: int) -> V
         needs_link = command.kind is FailureKind.LINK  # keep the partial data for a new link
         discard = command.hopeless or (cause.restart and not needs_link)
         retryable = cause.retryable and not needs_link and not command.hopeless
+        is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
+        retryable &= not (is_first_contact and aria2_errors.is_tls_mismatch(command.message))
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,

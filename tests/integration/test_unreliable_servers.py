@@ -286,6 +286,14 @@ async def test_own_certificate_is_refused_once_and_accepted_if_the_node_knows_it
             assert done["status"] == "completed", done
 
 
+async def test_https_link_to_a_server_without_tls_fails_once(tmp_path: Path) -> None:
+    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+        url = origin.url("/bytes/1000/disk.bin").replace("http:", "https:")
+        [failed] = await cluster.finished([await submit(cluster.nodes[0], url)], timeout=30)
+        assert (failed["status"], failed["attempt"]) == ("failed", 1), failed
+        assert "TLS handshake with the server failed" in to_text(failed["error_message"])
+
+
 async def test_only_mirror_with_the_right_file_is_found(tmp_path: Path) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
