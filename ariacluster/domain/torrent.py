@@ -28,6 +28,8 @@ SHA1_BYTES = 20
 MAX_TRACKERS = 100
 """Tiers of trackers that are read; aria2 reads them all, but nobody looks at more."""
 
+_FLOAT = re.compile(rb"i[0-9]+\.[0-9E+-]+e")
+
 _PADDING_PATH = re.compile(r"^\.(?:pad|____padding_file)/[0-9]+$|(?:^|/)_____padding_file_")
 """The padding of libtorrent and BitComet, which may lack the attribute of BEP 47."""
 
@@ -181,6 +183,9 @@ class Bencode:
         if self._left < 0 or depth > MAX_DEPTH:
             raise self._damaged("torrent.nested")
         match self._data[self._at : self._at + 1]:
+            case b"i" if depth == 1 and (found := _FLOAT.match(self._data, self._at)):
+                self._at = found.end()  # some programs write the creation date so; aria2 ignores it, too
+                return 0
             case b"i":
                 return self._number(self._at + 1, b"e")
             case b"l":
@@ -199,7 +204,7 @@ class Bencode:
         found: dict[bytes, Value] = {}
         while not self._skip_end():
             key = self._string()
-            if key in found:
+            if key in found and (depth or key == b"info"):  # inside `info`, it would crash aria2
                 raise self._damaged("torrent.duplicate_key")
             begin = self._at
             found[key] = self._value(depth + 1)

@@ -124,7 +124,8 @@ def test_torrent_unusable_by_aria2_is_refused(changes: dict[str, Loose], text: s
         (b"i" + b"9" * 30 + b"e", "not a valid bencoded document"),
         (b"9999:x", "truncated"),
         (b"-1:x", "truncated"),
-        (b"d1:ai1e1:ai2ee", "twice"),
+        (b"d4:infod1:ai1e1:ai2eee", "twice"),
+        (b"d4:infode4:infodee", "twice"),
         (b"l" * (MAX_DEPTH + 2) + b"e" * (MAX_DEPTH + 2), "nested too deeply"),
         (b"l" + b"i0e" * MAX_VALUES + b"e", "too many"),
         (b"le", "'info' is missing"),
@@ -163,3 +164,8 @@ def test_hybrid_torrent_with_deep_folders_is_accepted(tmp_path: Path) -> None:
     folder.mkdir(parents=True)
     (folder / "b").write_bytes(b"1")
     assert read_torrent(make_hybrid(tmp_path).data).size == 1
+
+
+@pytest.mark.parametrize("field", [b"13:creation datei1.7E+9e", b"8:encoding1:a8:encoding1:b"])
+def test_mistakes_that_aria2_ignores_are_accepted(field: bytes) -> None:
+    assert read_torrent(b"d" + field + torrent()[1:]) == read_torrent(torrent())
