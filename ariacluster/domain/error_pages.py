@@ -52,13 +52,15 @@ def replaces(task: Task, media_type: str, size: int, *, redirected: bool = False
     if unknown."""
     if size and size == task.size:
         return False  # some servers label every file as HTML
-    smaller = 0 < size < PAGE_BYTES and size < task.size // 10
+    has_shrunk = 0 < size < task.size // 10
     if media_type in HTML:
-        return is_binary(name_of(task)) or 0 < size < task.size // 10 or (task.size > PAGE_BYTES and not size)
+        return is_binary(name_of(task)) or has_shrunk or task.size > PAGE_BYTES > size
+    if media_type.startswith(("audio/", "image/", "video/")):
+        return has_shrunk  # a placeholder such as "This video has expired"
     if media_type in OTHER_TEXT and not size:
         is_unexpected_json = media_type.endswith("json") and "json" not in name_of(task).lower()
         return task.size > PAGE_BYTES and (is_binary(name_of(task)) or is_unexpected_json)
-    return smaller and (media_type in OTHER_TEXT or not media_type or redirected)
+    return has_shrunk and size < PAGE_BYTES and (media_type in OTHER_TEXT or not media_type or redirected)
 
 
 def is_page(task: Task, size: int, head: bytes) -> bool:

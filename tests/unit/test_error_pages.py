@@ -32,6 +32,8 @@ def row(name: str = "film.mkv", size: int = 6_000_000) -> Task:
         (row(), "application/octet-stream", 64, False, False),
         (row(), "application/octet-stream", 64, True, True),
         (row(), "video/x-matroska", 5_900_000, True, False),
+        (row(), "video/mp4", 90_000, False, True),
+        (row("download"), "text/html", 800_000, False, True),
         (row(), "", 0, False, False),
     ],
 )
