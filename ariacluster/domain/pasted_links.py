@@ -49,6 +49,9 @@ _MAGNET_END = re.compile(f'["«»“”]|{_LINE_END.pattern}', _START.flags)
 _URL_END = re.compile(f"{_MAGNET_END.pattern}|{_START.pattern}", _START.flags)
 """The latest end of a link that begins the text, and of a magnet link or another link inside the text."""
 
+_LISTED = re.compile(r"(?<![^\s,;|])((?:https?|s?ftp)://[^\s,;|?]+)[,;|](?=(?:https?|s?ftp)://)")
+"""A link without a query, and its separator from the next one."""
+
 _HAS_PATH = re.compile(r"[\w\]][/\\]")
 _CLOSING = {")": "(", "]": "[", "}": "{"}
 
@@ -88,6 +91,7 @@ def find_links(text: str) -> list[str]:
     if _CLEAN.fullmatch(text):
         return [text]
     text = _unescape(_STRAY_JOINERS.sub("", _INVISIBLE.sub("", text))).strip()
+    text = _LISTED.sub(lambda found: f"{found[1]}\n" if _has_file_type(found[1]) else found[0], text)
     links: list[str] = []
     at = 0
     while found := _START.search(text, at):
@@ -135,7 +139,7 @@ def _end_of(text: str, start: int) -> int:
         end += _unescaped_part(text[start:end], rest, is_first=start == 0)
     link = text[start:end]
     if start == 0 and end == len(text):
-        bare = link.rstrip(_PUNCTUATION + ")]}>")
+        bare = link.rstrip(_PUNCTUATION + (">" if _inside_brackets(link) == link else ")]}>"))
         return len(bare if _has_file_type(bare) and "?" not in bare else link.rstrip("\"',;"))
     before = text[start - 1 : start]
     if before == "'":
@@ -207,7 +211,7 @@ def _clean(link: str, *, is_packed: bool = False) -> str:
     while found and (repeated := _SCHEME.match(link, found.end())):  # http://https://…
         found = repeated
     if found is None:
-        return link
+        return _escape(link)
     scheme, slashes, rest = lower(found[1]), found[2], link[found.end() :]
     if "ftp" not in scheme:
         scheme = "https" if scheme[-1] == "s" else "http"

@@ -87,7 +87,7 @@ def validate_task(
     `not_before`: ms since the epoch, 0 for at once. `max_attempts` None: use the cluster setting. `now`: current time (ms),
     0 if unknown.
     """
-    urls = [clean_link(url) for url in urls]
+    urls = [_fit_magnet(clean_link(url)) for url in urls]
     given = dict(options or {})
     if (selected := aria2_options.selection_of(urls)) and aria2_options.SELECT_FILE not in given:
         given[aria2_options.SELECT_FILE] = selected
@@ -136,7 +136,7 @@ def validate_links(
 ) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
     """Return the validated new links and headers of an existing task, or raise `InvalidInput`. `headers` None: keep the
     current ones. `spec`: the task, to check that the links match its other fields."""
-    links = _urls([clean_link(url) for url in urls])
+    links = _urls([_fit_magnet(clean_link(url)) for url in urls])
     fields = None if headers is None else _headers(headers)
     if spec is not None and spec.checksum is not None:
         _checksum(spec.checksum, links)
@@ -192,6 +192,20 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
     if len(urls) > 1 and "magnet" in kinds:
         raise InvalidInput("input.magnet_mirrors", field="urls")
     return tuple(urls)
+
+
+def _fit_magnet(url: str) -> str:
+    """Drop the last trackers of a magnet link that is too long. Some sites add hundreds."""
+    excess = len(url) - MAX_URL_CHARS
+    if excess <= 0 or not url.startswith("magnet:"):
+        return url
+    kept = []
+    for part in reversed(url.split("&")):
+        if excess > 0 and part.startswith("tr="):
+            excess -= len(part) + 1
+        else:
+            kept.append(part)
+    return "&".join(reversed(kept))
 
 
 def _url(url: str, field: str) -> str:

@@ -131,6 +131,13 @@ def test_all_links_of_a_text_are_found_once() -> None:
     assert find_links(text) == [FILE, f"{FILE}.sha256", f"{MAGNET}&dn=disk"]
 
 
+@pytest.mark.parametrize("separator", ",;|")
+def test_links_in_a_row_are_separated_unless_they_are_in_a_query(separator: str) -> None:
+    links = [f"http://one/{number}.zip" for number in range(3)]
+    assert find_links(separator.join(links)) == links
+    assert len(find_links(f"http://two/zip?files={separator.join(links[:2])}")) == 1
+
+
 SNIPPETS = (
     r"http: https:// magnet:? %3A %2F / \ &amp; & xt= urn:btih: www. a.b ( ) [url [/ ] ' thunder:// QUFo ü ? = .zip @ :"
 )
@@ -139,6 +146,7 @@ parts = st.sampled_from([*SNIPPETS.split(), HASH, " ", "\n", "\ud800", "\0"])
 
 @given(st.lists(parts | st.characters(), max_size=12).map("".join))
 @example("/magnet:? ?")
+@example("https://(.zip) a")
 def test_clean_link_stays_as_it_is(text: str) -> None:
     for link in find_links(text):
         if "%25" not in link.lower():

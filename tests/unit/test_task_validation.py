@@ -178,6 +178,11 @@ def test_refusal_names_its_field(fields: dict[str, Any], named: str) -> None:
             "urls",
             ("https://user:pw@one.example:8443/f?x=%20#y", "ftp://two/f"),
         ),
+        (
+            {"urls": [f"{MAGNET}&tr=udp://one&tr=udp://two/{'x' * 9000}&so=0"]},
+            "urls",
+            (f"{MAGNET}&tr=udp://one&so=0",),
+        ),
         ({"urls": [f"{MAGNET}&dn=x"]}, "urls", (f"{MAGNET}&dn=x",)),
         ({"urls": ["http://me:%5Bp@w@one.example/f"]}, "urls", ("http://me:%5Bp%40w@one.example/f",)),
         ({"out": "linux 12.iso"}, "out", "linux 12.iso"),
