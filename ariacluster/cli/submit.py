@@ -1,9 +1,11 @@
 """Read URLs, files and lists; submit them in batches."""
 
 import codecs
+import gzip
 import os
 import re
 import sys
+import zlib
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -303,7 +305,11 @@ def _task_of(entry: InputEntry, common: TaskCreate) -> TaskCreate:
 def _read(path: str) -> str:
     try:
         data = sys.stdin.buffer.read() if path == "-" else Path(path).expanduser().read_bytes()
+        if path.endswith(".gz"):  # aria2 compresses a session with such a name
+            data = gzip.decompress(data)
         return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")  # PowerShell writes UTF-16
+    except (gzip.BadGzipFile, EOFError, zlib.error):
+        raise typer.BadParameter(f"{path} is not a complete gzip file.", param_hint="--input-file") from None
     except OSError as error:
         raise typer.BadParameter(f"Can't read {path}: {error.strerror}.", param_hint="--input-file") from None
     except UnicodeDecodeError:

@@ -1,5 +1,6 @@
 """`add` with many tasks: batches, order, errors and interruptions."""
 
+import gzip
 import json
 from base64 import b64encode
 from pathlib import Path
@@ -165,3 +166,11 @@ async def test_session_uploads_its_torrent_files(fake: FakeNode, run: Run, tmp_p
     ran = await run("add", "-i", str(session))
     assert [(task.document, task.status) for task in fake.tasks.values()] == [("torrent", "paused")]
     assert ran.code == 1 and "deleted.torrent" in ran.err
+
+
+async def test_compressed_session_is_imported(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+    session, data = tmp_path / "session.gz", gzip.compress(b"http://one/f\n")
+    for content, code in ((data[:-5], 2), (data, 0)):
+        session.write_bytes(content)
+        assert (await run("add", "-i", str(session))).code == code
+    assert len(fake.tasks) == 1
