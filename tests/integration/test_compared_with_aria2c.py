@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import hashlib
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from ariacluster.domain.metalink import V4
 from ariacluster_node.adapters.aria2.binary import locate
 from tests.support import nodes, processes
 from tests.support.origin import EXPIRED, serving
+from tests.support.torrent import Bencodable, bencode
 
 pytestmark = pytest.mark.integration
 
@@ -100,3 +102,30 @@ async def test_metalinks_with_a_dtd(tmp_path: Path) -> None:
             [done] = await cluster.finished([task["id"]])
             assert cluster.path(done).read_bytes() == (tmp_path / "plain" / str(number)).read_bytes()
         assert not origin.requests["/dtd"]
+
+
+def document_of(kind: str, name: str, url: str, content: bytes) -> bytes:
+    if kind == "metalink":
+        return f'<metalink xmlns="{V4}"><file name="{name}"><url>{url}</url></file></metalink>'.encode()
+    pieces = hashlib.sha1(content, usedforsecurity=False).digest()
+    info: dict[str, Bencodable] = {"name": name, "length": len(content), "piece length": 16384, "pieces": pieces}
+    return bencode({"url-list": url, "info": info})
+
+
+@pytest.mark.parametrize("kind", ["torrent", "metalink"])
+async def test_mirrors_get_cookies_only_if_their_redirects_need_them(tmp_path: Path, kind: str) -> None:
+    async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        _, task = await node.post("/tasks", {"url": origin.url("/bytes/10/login", cookies=1)})
+        await cluster.finished([task["id"]])
+        for name, url in {
+            "other": origin.url("/bytes/1000/other").replace("127.0.0.1", "localhost"),
+            "strict": origin.url("/bytes/1000/strict", strict=403),
+            "knock": origin.url("/bytes/1000/knock", knock=1),
+        }.items():
+            document = document_of(kind, name, url, origin.body(url))
+            _, task = await node.post("/tasks", {kind: base64.b64encode(document).decode()})
+            [done] = await cluster.finished([task["id"]], timeout=30)
+            assert (done["status"], done["attempt"]) == ("completed", 1), done
+        assert not any("Cookie" in headers for headers in origin.seen["/bytes/1000/other"])
+        assert not any("c0=" in headers.get("Cookie", "") for headers in origin.seen["/bytes/1000/strict"])

@@ -20,10 +20,12 @@ Location: /hash
 2026-12-24 08:06:23.460503 [NOTICE] [HttpResponse.cc:166] CUID#7 - Redirecting to http://127.0.0.1/hash
 2026-12-24 08:06:23.460503 [INFO] [HttpConnection.cc:128] CUID#7 - Requesting:
 GET /hash HTTP/1.1
+Host: 127.0.0.1
 
 
 2026-12-24 08:06:23.460503 [INFO] [HttpConnection.cc:128] CUID#8 - Requesting:
 GET /x HTTP/1.1
+Host: 127.0.0.1
 
 
 2026-12-24 08:06:23.460503 [INFO] [HttpConnection.cc:163] CUID#8 - Response received:
@@ -49,8 +51,8 @@ def test_first_response_of_each_download_is_found(part: int) -> None:
     log = ResponseLog()
     for at in range(0, len(LOG), part):
         log.feed(LOG[at : at + part])
-    named = Response(disposition='attachment; filename="文.pdf"'.encode(), path="/x", is_success=True)
-    redirected = Response(location="http://127.0.0.1/hash", path="/hash", is_success=True)
+    named = Response(disposition='attachment; filename="文.pdf"'.encode(), url="http://127.0.0.1/x", is_success=True)
+    redirected = Response(location="http://127.0.0.1/hash", url="http://127.0.0.1/hash", is_success=True)
     assert [log.find(Path(f"/d/{number}"), []) for number in (6, 7, 8)] == [None, redirected, named]
     assert log.find(Path("/d/6"), ["https://127.0.0.1/r"]) == redirected
 

@@ -107,7 +107,8 @@ class Aria2Downloader:
         # Hide cookies as soon as another download may have got some. Until then, requests are exactly those of aria2.
         hosts = Counter(_host_of(job) for job in (*self._jobs.values(), *jobs))
         shared = {host for host, count in hosts.items() if host and (count > 1 or self._responses.has_cookies)}
-        return await self._start_all([Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs])
+        prepared = (Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs)
+        return await self._start_all([workarounds.for_document_servers(job, self._responses) for job in prepared])
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
         errors = await self.remove_all([job.gid for job in jobs])
@@ -297,6 +298,9 @@ class Aria2Downloader:
                 continue
             response, refusal = self._response_of(job, family), self._egress.refusals.get(gid)
             has_failed = any(entry.status == "error" for entry in family)
+            if job.document and workarounds.needs_cookies(job, fold(gid, family), self._responses):
+                jobs[gid] = msgspec.structs.replace(job, hide_cookies=False)
+                continue
             # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
             if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
                 continue
@@ -343,7 +347,8 @@ class Aria2Downloader:
         if fresh := [job for download in ended if (job := self._jobs.get(download.gid))]:
             for job, fault in zip(fresh, await asyncio.to_thread(check_all, fresh), strict=True):
                 if isinstance(fault, Aria2Job):
-                    [refusal] = await self._start_all([fault])
+                    following = workarounds.for_document_servers(fault, self._responses) if job.hide_cookies else fault
+                    [refusal] = await self._start_all([following])
                     if isinstance(refusal, Unavailable):
                         raise refusal
                     if refusal is None:

@@ -66,8 +66,8 @@ class Response:
     """Right target of a redirect that aria2 has misread."""
     cookie_location: str = ""
     """Target of the first redirect that has set a cookie, which the next server may expect."""
-    path: str = ""
-    """Refers to the last request."""
+    url: str = ""
+    """Address of the last request."""
     redirect: bytes = b""
     """Location of a redirect that aria2 has not followed yet."""
     redirect_sets_cookie: bool = False
@@ -85,8 +85,8 @@ class ResponseLog:
     """
 
     def __init__(self) -> None:
-        self.has_cookies = False
-        """Whether any server has set a cookie. aria2 keeps the cookies of all downloads together."""
+        self._cookie_sites: dict[str, None] = {}
+        """Sites that have set a cookie. aria2 keeps the cookies of all downloads together."""
         self._found: dict[str, Response] = {}
         """By folder, link and token."""
         self._by_connection: dict[bytes, Response] = {}
@@ -97,6 +97,14 @@ class ResponseLog:
         self._headers: list[bytes] | None = None
         self._connection = b""
         self._latest: Response | None = None
+
+    @property
+    def has_cookies(self) -> bool:
+        return bool(self._cookie_sites)
+
+    def has_cookies_for(self, urls: Sequence[str]) -> bool:
+        """Return whether aria2 may have a cookie for one of the links."""
+        return self.has_cookies and any(_site_of(split(url).host) in self._cookie_sites for url in urls)
 
     def find(self, folder: Path, urls: Sequence[str], token: str = "") -> Response | None:
         """Return the response of a download; with `token`, the one that ended in this refusal."""
@@ -177,10 +185,11 @@ class ResponseLog:
                 response.first = earlier.first or (earlier if earlier.is_success else None)
             _remember(self._by_connection, self._connection, response)
             _remember(self._found, key, response)
-        response.path, response.redirect = split(url).path, b""
+        response.url, response.redirect = url, b""
 
     def _read_response(self, response: Response, status: str, reason: str, fields: dict[bytes, bytes]) -> None:
-        self.has_cookies |= b"set-cookie" in fields
+        if b"set-cookie" in fields:
+            _remember(self._cookie_sites, _site_of(split(response.url).host), None)
         if status == str(REFUSED_STATUS) and reason.isalnum():
             response.is_refused = True
             _remember(self._found, reason, response)
@@ -233,10 +242,15 @@ def _content_differs(part: Response, first: Response) -> bool:
 
 def _missed_location(response: Response) -> str:
     """Return the right target of the redirect that aria2 has just followed; empty if it went there."""
-    given, followed = response.redirect.decode(errors="replace"), response.location
-    if given.startswith("?") and split(followed).path != response.path:  # aria2 drops the file name
-        return followed.replace("?", f"{response.path.rpartition('/')[2]}?", 1)
+    given, followed, path = response.redirect.decode(errors="replace"), response.location, split(response.url).path
+    if given.startswith("?") and split(followed).path != path:  # aria2 drops the file name
+        return followed.replace("?", f"{path.rpartition('/')[2]}?", 1)
     return clean_link(given) if _MISREAD.match(given) else ""
+
+
+def _site_of(host: str) -> str:
+    """Return the widest domain for which the host can set cookies."""
+    return ".".join(host.split(".")[-2:])
 
 
 def _key_of(url: str) -> str:

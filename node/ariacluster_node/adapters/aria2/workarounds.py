@@ -55,10 +55,7 @@ def corrected(
     if has_children and download.error_code in (_CANNOT_OPEN, _CANNOT_CREATE, _CANNOT_CREATE_FOLDER):
         return for_metalink_itself(job)
     better = _after_response(job, download, response) if response else None
-    # A torrent doesn't fail without its trackers and web seeds: it waits.
-    is_stuck = download.status == "error" or (
-        job.document and job.document.kind == "torrent" and not download.completed
-    )
+    is_stuck = _is_stuck(job, download)
     if better is None and is_stuck and refusal and refusal.code == aria2_errors.OTHER_SERVER:
         better = (has_children and for_metalink_itself(job)) or replace(job, anonymous=True)
     if better is None and is_stuck and job.mirror_redirects and job.sends_secrets:
@@ -66,6 +63,29 @@ def corrected(
     if better is None and _REJECTED.search(download.error_message) and "Cookie:" in options_of(job)["header"]:
         better = replace(job, avoid_empty_header=True)
     return better and replace(better, restarts=job.restarts + 1)
+
+
+def for_document_servers(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
+    """Hide cookies from mirrors, web seeds and trackers only if there are some: private trackers may reject any such header."""
+    if job.document is None:
+        return job
+    return replace(job, hide_cookies=responses.has_cookies_for(job.document.links), avoid_empty_header=True)
+
+
+def needs_cookies(job: Aria2Job, download: Download, responses: ResponseLog) -> bool:
+    """Return whether a mirror or web seed seems to require the cookie that its own redirect has set."""
+    if not (job.hide_cookies and job.document and _is_stuck(job, download)):
+        return False
+    return any(
+        response.cookie_location and (response.is_page or not response.is_success)
+        for response in responses.latest(job.document.links)
+    )
+
+
+def _is_stuck(job: Aria2Job, download: Download) -> bool:
+    """A torrent doesn't fail without its trackers and web seeds: it waits."""
+    is_torrent = job.document is not None and job.document.kind == "torrent"
+    return download.status == "error" or (is_torrent and not download.completed)
 
 
 def behind_mirrors(job: Aria2Job, responses: ResponseLog, refusal: Refusal | None) -> Aria2Job | None:
