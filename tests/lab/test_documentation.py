@@ -40,7 +40,8 @@ ENDLESS = {
     r"status --watch": "nas",
     r"task watch": r"\.bin",
     r"task ls .*--watch": r"\w",
-    r"events --follow|curl -N": "nas",
+    r"events --follow": "nas",
+    r"curl -N": "event: hello",
     r"events --since .*--follow": r"\w",
 }
 """Commands that run until Ctrl-C, and a text that they show."""
