@@ -49,5 +49,6 @@ export const chosenLanguage = document.cookie.includes(`${COOKIE}=${language}`) 
 
 export function chooseLanguage(code) {
   document.cookie = `${COOKIE}=${code}; path=${prefix || "/"}; max-age=${code ? 31536000 : 0}; samesite=lax`;
+  void document.cookie; // waits until the browser has stored it, or the next request could lack it
   location.reload();
 }
