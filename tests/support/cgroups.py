@@ -9,7 +9,7 @@ _ROOT = Path("/sys/fs/cgroup")
 
 
 def new_name() -> str:
-    """Return a cgroup name that `sweep` will remove."""
+    """Return a name that no other test uses."""
     return f"{_PREFIX}{secrets.token_hex(4)}"
 
 
@@ -19,13 +19,13 @@ def unified() -> Path | None:
     return next((Path(at) for _, at, kind, *_ in kinds if kind == "cgroup2"), None)
 
 
-def sweep() -> list[Path]:
-    """Remove the cgroups of exited daemons, and return those that could not be removed. Blocks."""
-    groups = [*_ROOT.glob(f"{_PREFIX}*"), *_ROOT.glob(f"*/{_PREFIX}*")]
+def remove(name: str) -> bool:
+    """Remove the cgroups of an exited daemon, and return whether they are gone. Blocks."""
+    groups = [*_ROOT.glob(name), *_ROOT.glob(f"*/{name}")]
     for group in groups:
         for inner in sorted(group.rglob("*/"), reverse=True):
             with suppress(OSError):
                 inner.rmdir()
         with suppress(OSError):
             group.rmdir()
-    return [group for group in groups if group.exists()]
+    return not any(group.exists() for group in groups)

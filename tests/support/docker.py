@@ -113,7 +113,6 @@ async def daemon(folder: Path) -> AsyncIterator[Docker]:
     """Run a daemon that has the image `BASE`. Raise `Failed` with the end of its log if it doesn't start."""
     plain, wheels = await _plain(folder), await _wheels(folder)
     (folder / "root").mkdir(parents=True)
-    await asyncio.to_thread(cgroups.sweep)
     cgroup = cgroups.new_name()
     process = await processes.start(
         [*namespaces(), "sh", "-ec", _DAEMON, "sh", folder, cgroup], folder, name="dockerd", env={"PATH": path()}
@@ -133,7 +132,7 @@ async def daemon(folder: Path) -> AsyncIterator[Docker]:
     finally:
         await process.signal_family(SIGKILL)  # includes the namespace's init, which takes the rest with it
         await process.stop()
-        await processes.until(lambda: not cgroups.sweep(), "the cgroups are removed", timeout=10)
+        await processes.until(lambda: cgroups.remove(cgroup), "the cgroups are removed", timeout=10)
 
 
 async def _plain(folder: Path) -> Path:

@@ -89,7 +89,6 @@ async def booted(folder: Path) -> AsyncIterator[Systemd]:
     """Run systemd in the new `folder`. Raise `Failed` with its output if it doesn't start."""
     root = cgroups.unified()
     assert root is not None
-    await asyncio.to_thread(cgroups.sweep)
     group = root / cgroups.new_name()
     group.mkdir()
     folder.mkdir(parents=True)
@@ -120,4 +119,4 @@ async def booted(folder: Path) -> AsyncIterator[Systemd]:
     finally:
         await process.signal_family(SIGKILL)
         await process.stop()
-        await processes.until(lambda: not cgroups.sweep(), "the cgroups are removed", timeout=10)
+        await processes.until(lambda: cgroups.remove(group.name), "the cgroups are removed", timeout=10)
