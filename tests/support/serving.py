@@ -1,5 +1,7 @@
 """Serves aiohttp apps on loopback, with shared code for the fake nodes."""
 
+import asyncio
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Self
@@ -66,11 +68,16 @@ class Api:
             app.router.add_route(method, path, handler)
         self._runner = web.AppRunner(app, shutdown_timeout=0.2)
         await self._runner.setup()
-        await web.TCPSite(self._runner, "127.0.0.1", self.port, reuse_address=True).start()
+        self._listener = socket.create_server(("127.0.0.1", self.port))
+        await web.SockSite(self._runner, self._listener).start()
         self.port = port_of(self._runner)
 
     async def stop(self) -> None:
         if self._runner is not None:
+            # asyncio leaks a connection that it accepts while the server closes. Setting one up takes three loop iterations.
+            asyncio.get_running_loop().remove_reader(self._listener)
+            for _ in range(3):
+                await asyncio.sleep(0)
             await self._runner.cleanup()
             self._runner = None
 
