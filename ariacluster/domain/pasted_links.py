@@ -21,7 +21,7 @@ _CLEAN = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]+(?::[0-9]+)?(?:/[\w~/.%+-]*(
 
 _INVISIBLE = re.compile("[\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060-\u2064\u2066-\u2069\ufeff]")
 _STRAY_JOINERS = re.compile("(?<![^\0-\x7f])[\u200c\u200d]+")
-"""After other than ASCII characters, joiners are a part of Persian and Indic words, and of emoji."""
+"""Joiners after non-ASCII characters stay: they are part of Persian and Indic words, and of emoji."""
 
 _ENTITY = re.compile(r"&(?:amp|quot|apos|lt|gt|nbsp|#[0-9]{1,6}|#[xX][0-9a-fA-F]{1,5});")
 _JSON_ESCAPE = re.compile(r"\\(?:u00|x)([2-7][0-9a-fA-F])")
@@ -240,7 +240,7 @@ def _ascii_host(address: str) -> str:
             host = idna.encode(name, uts46=True).decode() + colon + port
         except idna.IDNAError:
             return address
-    login = login.replace("@", "%40")  # aria2 takes one in the password for the end of the login
+    login = login.replace("@", "%40")  # aria2 would end the login at an @ in the password
     return f"{login}{at}{lower(host)}{address[len(authority) :]}"
 
 

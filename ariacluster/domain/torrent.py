@@ -184,7 +184,7 @@ class Bencode:
             raise self._damaged("torrent.nested")
         match self._data[self._at : self._at + 1]:
             case b"i" if depth == 1 and (found := _FLOAT.match(self._data, self._at)):
-                self._at = found.end()  # some programs write the creation date so; aria2 ignores it, too
+                self._at = found.end()  # some programs write the creation date as a float; aria2 ignores it, too
                 return 0
             case b"i":
                 return self._number(self._at + 1, b"e")

@@ -209,7 +209,7 @@ async def test_redirect_gets_no_secrets_even_over_an_open_connection(bench: Benc
     async with serving_origin() as storage:
         target = storage.url("/bytes/6/9e3510c2").replace(NETWORK, "cdn.test")
         await bench.download(target)
-        download = await bench.download(bench.origin.url("/model.bin", login=1, once=1, redirect=target), **SECRETS)
+        download = await bench.download(bench.origin.url("/model.bin", login=1, quota=1, redirect=target), **SECRETS)
         assert (download.status, download.name, got_secrets(storage)) == ("complete", "model.bin", False)
 
 
@@ -289,7 +289,7 @@ async def test_redirect_to_a_query_keeps_the_file_name(bench: Bench, tmp_path: P
 async def test_cookie_of_a_redirect_serves_only_the_download_that_needs_it(bench: Bench) -> None:
     await bench.download(bench.origin.url("/bytes/6/first", cookies=1))
     knock = bench.origin.url("/bytes/6/a", knock=1).replace(NETWORK, "cdn.test")
-    assert (await bench.download(bench.origin.url("/start", redirect=knock, once=1))).status == "complete"
+    assert (await bench.download(bench.origin.url("/start", redirect=knock, quota=1))).status == "complete"
     await bench.download(bench.origin.url("/bytes/6/last").replace(NETWORK, "cdn.test"))
     assert not bench.origin.seen["/bytes/6/last"][0].get("Cookie")
 

@@ -22,7 +22,7 @@ SERVERS: dict[str, dict[str, int | str]] = {
     "fails-for-ranges": {"parts": 503},
     "message-for-ranges": {"parts": 200},
     "ignores-ranges": {"ranges": 0},
-    "one-time-link": {"once": 1},
+    "one-time-link": {"quota": 1},
     "token-with-quota": {"quota": 2, "token": "9f86d081884c7d659a2feaa0"},
     "script-with-quota": {"quota": 2, "etag": ""},
     "script-with-wrong-ranges": {"parts": "zeros", "etag": ""},
@@ -69,7 +69,7 @@ async def test_file_that_is_replaced_during_the_download_is_not_mixed(tmp_path: 
         assert set((await asyncio.to_thread(cluster.path(done).read_bytes)).split()) == {b"new"}
 
 
-async def test_spreadsheet_exported_as_html_is_no_error_page(tmp_path: Path) -> None:
+async def test_spreadsheet_exported_as_html_is_not_an_error_page(tmp_path: Path) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
         urls = origin.put("/sales.xls", b"<html><body><table><tr><td>7"), origin.put("/old.xls", EXPIRED.encode())
         ids = [(await cluster.nodes[0].post("/tasks", {"url": url}))[1]["id"] for url in urls]
@@ -80,7 +80,7 @@ async def test_spreadsheet_exported_as_html_is_no_error_page(tmp_path: Path) -> 
 async def test_server_that_prepares_a_one_time_link_slowly(tmp_path: Path) -> None:
     """Plain aria2c waits a minute for a response."""
     async with serving() as origin, nodes.cluster(tmp_path, 1) as cluster:
-        _, task = await cluster.nodes[0].post("/tasks", {"url": origin.url("/bytes/1000/export", delay=22, once=1)})
+        _, task = await cluster.nodes[0].post("/tasks", {"url": origin.url("/bytes/1000/export", delay=22, quota=1)})
         [done] = await cluster.finished([task["id"]], timeout=60)
         assert (done["status"], done["attempt"]) == ("completed", 1)
 

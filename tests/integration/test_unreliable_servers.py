@@ -96,7 +96,7 @@ async def test_node_without_network_leaves_the_downloads_to_others(tmp_path: Pat
 
 async def test_link_that_works_once_is_not_used_up(tmp_path: Path) -> None:
     async with serving() as origin, nodes.cluster(tmp_path, 2) as cluster:
-        [done] = await cluster.finished([await submit(cluster.nodes[0], origin.url("/bytes/1000/a.zip", once=1))])
+        [done] = await cluster.finished([await submit(cluster.nodes[0], origin.url("/bytes/1000/a.zip", quota=1))])
         assert done["status"] == "completed", done
 
 

@@ -17,8 +17,7 @@
     parts=zeros     range requests get zeros, with the headers of the file
     parts=S         status S for range requests
     knock=1         without the cookie `knock`, a redirect that sets it
-    once=1          410 for all requests but the first, whatever its method
-    quota=N         410 after N requests
+    quota=N         410 after N requests, including HEAD
     head=S          status S for HEAD requests
     chunked=1       no Content-Length; use it with ranges=0
     etag=each       another ETag in each response; `etag=` for none
@@ -167,7 +166,7 @@ class Origin:
             return web.Response(status=int(query["head"]))
         if (self.requires_login or "login" in query) and "X-Token" not in request.headers:
             return web.Response(status=403, text="log in")
-        if quota := query.get("once") or query.get("quota"):
+        if quota := query.get("quota"):
             self._used[request.path_qs] += 1
             if self._used[request.path_qs] > int(quota):
                 return web.Response(status=410, text="used")

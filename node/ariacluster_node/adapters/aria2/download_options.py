@@ -46,7 +46,7 @@ class Aria2Job(Job, frozen=True, kw_only=True):
     save_metalink: bool = False
     """aria2 could not use the Metalink behind the link. Save it as `out`, so that the node can prepare it."""
     is_split: bool = False
-    """The running download has got more connections; see `parallel_connections`."""
+    """The node has added connections to the running download; see `parallel_connections`."""
     restarts: int = 0
 
     @classmethod
@@ -65,7 +65,7 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
     @property
     def checks_ranges(self) -> bool:
-        """Whether to compare range responses with the first response. A checksum makes that unnecessary."""
+        """Return whether to compare range responses with the first response. This is not needed with a checksum."""
         return self.checksum is None and self.options.get("max-connection-per-server") != "1"
 
     @property

@@ -108,7 +108,7 @@ class Aria2Downloader:
         hosts = Counter(_host_of(job) for job in (*self._jobs.values(), *jobs))
         shared = {host for host, count in hosts.items() if host and (count > 1 or self._responses.has_cookies)}
         prepared = (Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs)
-        return await self._start_all([workarounds.for_document_servers(job, self._responses) for job in prepared])
+        return await self._start_all([workarounds.hide_shared_cookies(job, self._responses) for job in prepared])
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
         errors = await self.remove_all([job.gid for job in jobs])
@@ -347,7 +347,7 @@ class Aria2Downloader:
         if fresh := [job for download in ended if (job := self._jobs.get(download.gid))]:
             for job, fault in zip(fresh, await asyncio.to_thread(check_all, fresh), strict=True):
                 if isinstance(fault, Aria2Job):
-                    following = workarounds.for_document_servers(fault, self._responses) if job.hide_cookies else fault
+                    following = workarounds.hide_shared_cookies(fault, self._responses) if job.hide_cookies else fault
                     [refusal] = await self._start_all([following])
                     if isinstance(refusal, Unavailable):
                         raise refusal

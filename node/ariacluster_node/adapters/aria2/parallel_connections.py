@@ -1,6 +1,6 @@
 """Decide when an HTTP download gets more than one connection per server.
 
-It starts with one, like plain aria2c. More are faster if the server limits the speed of each, but every further request may use
+It starts with one, like plain aria2c. More connections help if the server throttles each one, but every further request may use
 up the link or return another version of the file.
 
 aria2 restarts a download whose options change, but not one that gets more URIs. It opens one connection per URI, so a download

@@ -65,8 +65,8 @@ def corrected(
     return better and replace(better, restarts=job.restarts + 1)
 
 
-def for_document_servers(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
-    """Hide cookies from mirrors, web seeds and trackers only if there are some: private trackers may reject any such header."""
+def hide_shared_cookies(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
+    """Hide cookies from a document's servers only if aria2 has any for them: private trackers may reject a Cookie header."""
     if job.document is None:
         return job
     return replace(job, hide_cookies=responses.has_cookies_for(job.document.links), avoid_empty_header=True)
