@@ -13,6 +13,7 @@ import psutil
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.messages import message
 
+Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 PRIVATE: tuple[Network, ...] = tuple(
@@ -28,13 +29,11 @@ PRIVATE: tuple[Network, ...] = tuple(
     )
 )  # fmt: skip
 
-LOCAL: tuple[Network, ...] = tuple(
-    map(
-        ipaddress.ip_network,
-        ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/128", "::1/128", "fe80::/10", "fd00:ec2::254"),
-    )
-)
-"""The last one is the metadata service of AWS."""
+LOOPBACK: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("127.0.0.0/8", "::1", "0.0.0.0/8", "::")))
+"""A connection to the unspecified address goes to loopback, too."""
+
+LINK_LOCAL: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254")))
+"""Cloud providers give out credentials there. The last one is the metadata service of AWS."""
 
 REFRESH_INTERVAL_S = 10.0
 """Seconds for which the interfaces' networks are cached: DHCP and IPv6 prefixes change while a node runs."""
@@ -51,22 +50,42 @@ def parse(text: str) -> Network:
         raise InvalidInput(message("input.network", text=repr(text))) from None
 
 
-def contains(networks: Iterable[Network], address: str) -> bool:
-    """Return whether the IP address is in one of the networks. IPv4-mapped IPv6 addresses count as IPv4; anything but
-    an address is in none."""
+def ip_of(text: str) -> Ip | None:
+    """Return the IP address that the system would connect to, without its scope; None for anything else.
+
+    IPv4-mapped IPv6 addresses count as IPv4, and so do the old spellings `127.1`, `0x7f000001` and `2130706433`.
+    """
+    text = text.strip("[]").partition("%")[0]
     try:
-        found = ipaddress.ip_address(address.partition("%")[0])
-    except ValueError:
+        if ":" not in text:
+            return ipaddress.IPv4Address(socket.inet_aton(text))
+        found = ipaddress.IPv6Address(text)
+    except (OSError, ValueError):
+        return None
+    return found.ipv4_mapped or found
+
+
+def contains(networks: Iterable[Network], address: str) -> bool:
+    """Return whether the IP address is in one of the networks. Anything but an address is in none."""
+    found = ip_of(address)
+    return found is not None and any(found in network for network in networks)
+
+
+def is_this_machine(address: str) -> bool:
+    """Return whether the IP address leads to this machine. Asks the system each time: a new address counts at once."""
+    if (found := ip_of(address)) is None:
         return False
-    if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped is not None:
-        found = found.ipv4_mapped
-    return any(found in network for network in networks)
+    return contains(LOOPBACK, address) or any(
+        own.family in (socket.AF_INET, socket.AF_INET6) and ip_of(own.address) == found
+        for addresses in psutil.net_if_addrs().values()
+        for own in addresses
+    )
 
 
 def is_local(address: str) -> bool:
-    """Return whether the IP address leads to this machine alone (loopback) or is link-local, such as the addresses at which
-    cloud providers give out credentials. An open node must not send requests there for anybody."""
-    return contains(LOCAL, address)
+    """Return whether the IP address leads to this machine, whose firewall doesn't stop its own connections, or is link-local.
+    An open node must not send requests there for anybody."""
+    return contains(LINK_LOCAL, address) or is_this_machine(address)
 
 
 def on_link() -> list[Network]:

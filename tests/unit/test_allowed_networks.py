@@ -1,12 +1,15 @@
 """The client addresses that an open node accepts."""
 
+import socket
 from ipaddress import ip_network
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.messages import to_text
-from ariacluster.protocol.allowed_networks import LOG_EVERY_S, REFRESH_INTERVAL_S, Admission, on_link
+from ariacluster.protocol.allowed_networks import LOG_EVERY_S, REFRESH_INTERVAL_S, Admission, is_local, on_link
 
 
 class Machine:
@@ -66,3 +69,22 @@ def test_interfaces_of_this_machine_are_read() -> None:
 def test_invalid_network_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"203\.0\.113\.0/24"):
         Admission(["example.org"])
+
+
+@pytest.mark.parametrize(
+    "address",
+    ["127.0.0.1", "127.1", "0x7f000001", "2130706433", "0177.0.0.1", "0", "::", "[::1]", "::ffff:7f00:1", "fe80::1%lo"],
+)
+def test_every_spelling_of_a_local_address_is_local(address: str) -> None:
+    assert is_local(address)
+
+
+def test_new_address_of_an_interface_is_local_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    spellings = ("10.1.2.3", "::ffff:10.1.2.3", "10.66051", "2001:db8::7", "2001:DB8:0::0007")
+    own: list[SimpleNamespace] = []
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": own})
+    assert not any(map(is_local, spellings))
+    own.append(SimpleNamespace(family=socket.AF_INET, address="10.1.2.3"))
+    own.append(SimpleNamespace(family=socket.AF_INET6, address="2001:db8::7"))
+    assert all(map(is_local, spellings))
+    assert not any(map(is_local, ("10.1.2.4", "example.org", "", "\0")))
