@@ -30,6 +30,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     reject_duplicate: bool = False
     request_hash: int = 0
     """Identifies a request that may be repeated, also after the task was edited; 0 for others."""
+    resolve_delivery: bool = False
+    """For tasks of users: without `deliver_to`, the settings decide; with one that matches no node, the task is refused."""
 
 
 class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
@@ -504,11 +506,12 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
     """The reason why a command changed nothing; the same on every node. `code` is an error code (`errors`), `task` the
-    conflicting task, if any."""
+    conflicting task and `field` the invalid input, if any."""
 
     code: str
     detail: str
     task: str = ""
+    field: str = ""
 
 
 Outcome = Refusal | None

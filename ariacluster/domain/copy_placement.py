@@ -6,6 +6,7 @@ is completed, it leaves the list and becomes a location of the original (see `fi
 
 import re
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
@@ -45,6 +46,7 @@ class Plan(NamedTuple):
     cleanup: list[Remove | DropLocation]
 
 
+@lru_cache(maxsize=1)  # needed for every new task with tags
 def parse_rules(text: str) -> list[Rule]:
     """Parse rules such as `kind=film: nas, kind=backup: 2`. Raises `InvalidInput`."""
     rules = []
@@ -56,7 +58,11 @@ def parse_rules(text: str) -> list[Rule]:
 
 
 def with_defaults(spec: TaskSpec, table: StateStore) -> TaskSpec:
-    """Return a new task with the delivery of the first rule for one of its tags, else with that of the settings."""
+    """Return a new task with its own delivery, else with that of the first rule for one of its tags, else with that of the
+    settings. Raises `InvalidInput` if its own matches no node."""
+    if spec.deliver_to is not None:
+        check_target(spec.deliver_to, table.members.values())
+        return spec
     tags = spec.prefer_tags | spec.tags
     for rule in parse_rules(table.settings.delivery_rules) if tags else ():
         if tags.get(rule.key) == rule.value:

@@ -32,7 +32,8 @@ from ariacluster.domain.commands import (
     UseSpare,
     Withdraw,
 )
-from ariacluster.domain.copy_placement import size_of
+from ariacluster.domain.copy_placement import size_of, with_defaults
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.failure_commands import MAX_HOLD_MS
 from ariacluster.domain.file_commands import add_location, original_of, source_for, without_files
 from ariacluster.domain.locations import holders_of
@@ -63,10 +64,14 @@ def _submit(state: StateStore, command: Submit, at: int) -> Outcome:
         return None if is_repeated else Refusal("task_exists", message("refused.task_exists", id=command.task))
     if command.task in state.removed_ids:
         return Refusal("task_removed", message("refused.task_removed", id=command.task))
-    size = command.spec.document.size if command.spec.document else 0
-    if command.spec.copy_of is None:
-        source = source_for(state, command.spec, reject_duplicate=command.reject_duplicate)
-    elif isinstance(original := original_of(state, command.spec.copy_of, command.spec.node or ""), Refusal):
+    try:
+        spec = with_defaults(command.spec, state) if command.resolve_delivery else command.spec
+    except InvalidInput as error:
+        return Refusal(error.code, error.message, field=error.field or "")
+    size = spec.document.size if spec.document else 0
+    if spec.copy_of is None:
+        source = source_for(state, spec, reject_duplicate=command.reject_duplicate)
+    elif isinstance(original := original_of(state, spec.copy_of, spec.node or ""), Refusal):
         return original
     else:
         source, size = original.id, size_of(original)
@@ -80,13 +85,13 @@ def _submit(state: StateStore, command: Submit, at: int) -> Outcome:
     state.put(
         Task(
             id=command.task,
-            spec=command.spec,
+            spec=spec,
             seq=state.next_seq,
             state=TaskState.PAUSED if command.paused else TaskState.PENDING,
-            queue_position=queue_position(state.latest_submit_at, command.spec.priority),
+            queue_position=queue_position(state.latest_submit_at, spec.priority),
             size=size,
             source=source,
-            not_before=0 if command.paused else _not_before(command.spec.not_before, at),
+            not_before=0 if command.paused else _not_before(spec.not_before, at),
             request_hash=command.request_hash,
             created_at=at,
             updated_at=at,

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 import structlog
 from aiohttp import web
 
-from ariacluster.domain.errors import AriaClusterError, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
+from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import Admission
@@ -38,7 +38,10 @@ def make_app(
         finally:
             quotas.release_body(request)
 
-    app = web.Application(middlewares=[client_middleware, error_middleware, guard_middleware], client_max_size=MAX_BODY)
+    app = web.Application(
+        middlewares=[client_middleware, error_middleware, guard_middleware, catch_up_middleware],
+        client_max_size=MAX_BODY,
+    )
     app[SERVICES] = services
     quotas.add_to(app)
     app.on_response_prepare.append(_add_headers)
@@ -72,13 +75,23 @@ async def client_middleware(request: web.Request, handler: Handler) -> web.Strea
 
 
 @web.middleware
+async def catch_up_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Let only a node that is up to date refuse a read: clients forget a task after a 404, and give up after a 409."""
+    try:
+        return await handler(request)
+    except (NotFound, Conflict):
+        if not request.get(STALE_READ):
+            raise
+    if not await request.app[SERVICES].replica.try_sync():
+        raise NotReady("cluster.not_current")
+    return await handler(request)
+
+
+@web.middleware
 async def error_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Turn every exception into a problem document. The traceback of an unexpected one goes to the log only."""
     try:
         return await handler(request)
-    except NotFound as error:
-        # Clients forget a task after a 404, so only a node that is up to date may say that something doesn't exist.
-        return error_response(NotReady("cluster.not_current") if request.get(STALE_READ) else error)
     except AriaClusterError as error:
         return error_response(error)
     except web.HTTPRequestEntityTooLarge:

@@ -7,7 +7,7 @@ from ariacluster.messages import message
 from ariacluster.protocol import requests, resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import MergeRequest, RecoverRequest, TransferRequest
-from ariacluster_node.api.http import SERVICES, json_response, parse_body
+from ariacluster_node.api.http import SERVICES, json_response, parse_body, write_services
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import WRITES, Routes
 
@@ -46,8 +46,8 @@ async def join(_: web.Request) -> web.Response:
     errors=(*WRITES, Unavailable, NotFound, Conflict),
 )
 async def transfer(request: web.Request) -> web.Response:
-    services = request.app[SERVICES]
     transfer_request = await parse_body(request, TransferRequest)
+    services = await write_services(request)
     await services.forwarder.transfer_leadership(transfer_request.node, relayed=is_from_member(request))
     return json_response(services.overview.cluster())
 

@@ -175,7 +175,7 @@ async def copy(request: web.Request) -> web.Response:
 )
 async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
-    services = await read_services(request)
+    services = await write_services(request)
     task = services.tasks.find(request.match_info["id"])
     token, end = request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
     # A name that reached this node will do so again, but `localhost` doesn't help other machines.

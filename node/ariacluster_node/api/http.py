@@ -73,7 +73,7 @@ class Services:
 SERVICES: web.AppKey[Services] = web.AppKey("services", Services)
 
 STALE_READ: web.RequestKey[bool] = web.RequestKey("stale_read", bool)
-"""Whether the request is answered from a copy that may be outdated."""
+"""Whether the request is answered from a copy that no leader has confirmed."""
 
 
 def error_response(error: AriaClusterError) -> web.Response:
@@ -100,7 +100,7 @@ async def read_services(request: web.Request) -> Services:
         await services.replica.sync()
     elif fresh is None and not await services.replica.try_sync():
         services = replace(services, possibly_stale=True)
-    request[STALE_READ] = services.possibly_stale or services.replica.stale
+    request[STALE_READ] = fresh is False or services.possibly_stale or services.replica.stale
     await services.heartbeats.refresh()
     return services
 

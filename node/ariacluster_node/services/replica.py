@@ -207,6 +207,8 @@ class Replica:
     async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
         """Return once the table includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
         or `UnknownOutcome` if that can't be confirmed in time."""
+        if not self.import_done:
+            raise NotReady("cluster.not_current")
         try:
             await self.consensus.barrier(timeout=timeout)
         except (NoLeader, UnknownOutcome) as error:

@@ -1,5 +1,5 @@
-"""Submit tasks, one or thousands, and edit them. Input is validated here; duplicates are detected when the log entry is
-applied.
+"""Submit tasks, one or thousands, and edit them. Only the form of a new task is checked here, because this node's table may
+be outdated: its delivery and duplicates are decided when the log entry is applied.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ class Submissions:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file."""
         spec = await self._with_document(create) or self._spec(create)
-        await self._sync_for(key)
+        await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
         [outcome] = await self._replica.propose([submit])
@@ -134,7 +134,7 @@ class Submissions:
     ) -> BatchResult:
         if len(wanted) > MAX_BATCH:
             raise InvalidInput(message("request.many_tasks", most=MAX_BATCH, n=len(wanted)), field=field)
-        await self._sync_for(key)
+        await self._catch_up()
         results: list[BatchItem] = []
         submits: list[Submit] = []
         places: list[int] = []
@@ -176,6 +176,7 @@ class Submissions:
             paused=create.paused,
             reject_duplicate=not create.force,
             request_hash=0 if key is None else _request_hash(create, key),
+            resolve_delivery=True,
         )
 
     def request_of(self, task: Task) -> TaskSpec:
@@ -203,6 +204,7 @@ class Submissions:
         # Validate everything else before the document is sent to other nodes.
         spec = self._spec(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
         [(kind, text)] = uploads.items()
+        await self._catch_up()
         document = await self._documents.add(kind, text, spec.options)
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
@@ -211,10 +213,6 @@ class Submissions:
         options: dict[str, Any] = {name: getattr(create, name) for name in OPTIONS}
         options["not_before"] = self._to_ms(create.not_before)
         spec = task_validation.validate_task(urls=urls_of(create), now=self._clock.now(), **options)
-        if spec.deliver_to is None:
-            spec = copy_placement.with_defaults(spec, self._replica.table)
-        else:
-            copy_placement.check_target(spec.deliver_to, self._replica.table.members.values())
         return self._secrets.encrypt(spec)
 
     def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
@@ -258,9 +256,10 @@ class Submissions:
             raise InvalidInput("input.distant_time", field="not_before")
         return max(0, ms)
 
-    async def _sync_for(self, key: str | None) -> None:
-        """Catch up with the cluster if `_id_of` needs that."""
-        if key is not None and self._replica.stale:
+    async def _catch_up(self) -> None:
+        """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during
+        an import not even the log has all settings and members."""
+        if self._replica.stale:
             await self._replica.sync_for_write()
 
     def _id_of(self, key: str) -> str:
@@ -325,7 +324,7 @@ def _refused(refusal: Refusal) -> AriaClusterError:
         return Conflict("request.key_removed")
     if refusal.task:
         return error(message("refused.duplicate_force", reason=refusal.detail), task=refusal.task)
-    return error(refusal.detail)
+    return error(refusal.detail, field=refusal.field or None)
 
 
 OPTIONS = TaskPatch.__struct_fields__

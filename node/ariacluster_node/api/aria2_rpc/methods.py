@@ -8,12 +8,13 @@ import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.commands import Cancel, Command, Pause, Remove, Resume
 from ariacluster.domain.credentials import redact_url
-from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -36,6 +37,7 @@ from ariacluster_node.api.aria2_rpc.parameters import (
     URIS,
     Parameter,
     RpcError,
+    RpcUnavailable,
     check_parameters,
 )
 from ariacluster_node.api.http import Services
@@ -73,10 +75,6 @@ class Method(NamedTuple):
     run: Callable[..., Awaitable[Any]]
     parameters: tuple[Parameter, ...] = ()
     sync: bool = True
-
-
-class UnknownGid(RpcError):
-    """No task has this GID."""
 
 
 class Call(NamedTuple):
@@ -158,21 +156,23 @@ class Aria2Methods:
             raise RpcError("Web pages may change something with POST or a WebSocket only.")
         arguments = check_parameters(parameters, method.parameters)
         try:
-            return await self._run(method, arguments, received_at)
+            return await self._run(method, arguments, received_at, is_write=not name.startswith(READING))
+        except (Unavailable, UnknownOutcome) as error:
+            raise RpcUnavailable(error.detail) from None
         except AriaClusterError as error:
             raise RpcError(error.detail) from None
 
-    async def _run(self, method: Method, arguments: Sequence[Any], received_at: float) -> Any:
-        """Run a method once the table has all writes that any node had confirmed at `received_at`, if that is possible."""
-        # One confirmation serves all methods of a multicall.
-        if method.sync and self._synced_at < received_at and await self._replica.try_sync():
+    async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
+        """Run a method once the table has all writes that any node had confirmed at `received_at`. Only a read that succeeds
+        may do without them: clients forget an unknown GID, for example."""
+        if method.sync and self._synced_at < received_at:  # one confirmation serves all methods of a multicall
+            if is_write:
+                await self._replica.sync_for_write()
+            elif not await self._replica.try_sync():
+                with suppress(RpcError):
+                    return await method.run(*arguments)
+                await self._replica.sync()
             self._synced_at = received_at
-        try:
-            return await method.run(*arguments)
-        except UnknownGid:
-            if self._synced_at >= received_at:
-                raise
-        await self._replica.sync()  # clients forget an unknown GID, so an outdated node must not report one
         return await method.run(*arguments)
 
     async def _inner_call(self, inner: Any, may_change: bool, received_at: float) -> Any:
@@ -445,7 +445,7 @@ class Aria2Methods:
         if len(found) > 1:
             raise RpcError(f"GID {gid} is not unique")
         if not found:
-            raise UnknownGid(f"GID {gid} is not found")
+            raise RpcError(f"GID {gid} is not found")
         return tasks[found[0]]
 
 

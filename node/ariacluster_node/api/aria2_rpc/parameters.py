@@ -18,6 +18,14 @@ class RpcError(Exception):
         return {1: 400, -32600: 400}.get(self.code, 500)
 
 
+class RpcUnavailable(RpcError):
+    """The cluster can't answer now. aria2 has no such error; its status 400 would tell clients not to try again."""
+
+    @property
+    def http_status(self) -> int:
+        return 503
+
+
 class Parameter(NamedTuple):
     """`minimum`: of a number; None if any is valid."""
 
