@@ -99,7 +99,8 @@ def _report_to() -> str:
 @asynccontextmanager
 async def connect(url_option: str | None, output: Output) -> AsyncIterator[NodeClient]:
     """Connect to the node given by `--url`, the environment or discovery."""
-    async with NodeClient(await _find_url(url_option, output), client=f"cli@{socket.gethostname()}") as client:
+    url = await _find_url(url_option, output)
+    async with NodeClient(url, client=f"cli@{socket.gethostname()}", as_owner=True) as client:
         yield client
 
 

@@ -73,10 +73,11 @@ class NodeClient:
     while the connection fails or the cluster has no leader.
     """
 
-    def __init__(self, url: str, *, deadline: float = DEADLINE, client: str = "") -> None:
-        """`client`: name shown in the history, e.g. `cli@laptop`."""
+    def __init__(self, url: str, *, deadline: float = DEADLINE, client: str = "", as_owner: bool = False) -> None:
+        """`client`: name shown in the history, e.g. `cli@laptop`. `as_owner`: new tasks are this user's own, so a node of
+        this user may download them from this machine. Never for a program that takes links from others."""
         self.url = url
-        self._transport = Transport(url, deadline, client)
+        self._transport = Transport(url, deadline, client, as_owner=as_owner)
 
     async def __aenter__(self) -> Self:
         await self._transport.__aenter__()

@@ -1,13 +1,16 @@
 """The nodes that run on this machine, so that programs find them on any port.
 
-Each node writes a file into a runtime folder and removes it when it stops.
+Each node writes a file into a runtime folder and removes it when it stops. A second file has the owner's token, and only
+the node's user can read it.
 """
 
 import contextlib
+import ipaddress
 import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -25,11 +28,14 @@ class RunningNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @contextlib.contextmanager
-def registered(node: RunningNode) -> Iterator[None]:
+def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
     """Let other programs find the node. Without a writable folder, they need its address."""
     file = _own_folder() / f"{node.pid}.json"
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        file.with_suffix(".token").unlink(missing_ok=True)  # a file that exists would keep its owner and mode
+        with open(os.open(file.with_suffix(".token"), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as private:
+            private.write(owner_token)
         temporary = file.with_suffix(".tmp")
         temporary.write_bytes(msgspec.json.encode(node))
         temporary.chmod(0o644)  # other users must find the system service, whatever its umask
@@ -37,19 +43,39 @@ def registered(node: RunningNode) -> Iterator[None]:
     try:
         yield
     finally:
-        with contextlib.suppress(OSError):
-            file.unlink()
+        for path in (file, file.with_suffix(".token")):
+            with contextlib.suppress(OSError):
+                path.unlink()
 
 
 def running() -> list[RunningNode]:
     """Return the nodes on this machine, sorted by address."""
-    found = []
+    return sorted(_running().values(), key=lambda node: (len(node.url), node.url))
+
+
+def owner_token(source: str, address: str, port: int) -> str:
+    """Return the token of the node at the other end of a connection from the IP address `source` to `address` and `port`.
+    Empty if that is not a node of this user on this machine."""
+    ip = ipaddress.ip_address(address)
+    if not ip.is_loopback and source != address:
+        return ""
+    for file, node in _running().items():
+        with contextlib.suppress(OSError, ValueError):
+            url = urlsplit(node.url)
+            everywhere = ("::", "0.0.0.0") if ip.version == 4 else ("::",)
+            if url.port == port and (node.settings.get("bind") in everywhere or url.hostname == address):
+                return file.with_suffix(".token").read_text()
+    return ""
+
+
+def _running() -> dict[Path, RunningNode]:
+    found: dict[Path, RunningNode] = {}
     for folder in {_own_folder(), SERVICE_FOLDER}:
         with contextlib.suppress(OSError):
             if folder != SERVICE_FOLDER and folder.stat().st_uid != os.getuid():
                 continue  # in /tmp, somebody else may have created it
-            found += [node for file in folder.glob("*.json") if (node := _read(file))]
-    return sorted(found, key=lambda node: (len(node.url), node.url))
+            found |= {file: node for file in folder.glob("*.json") if (node := _read(file))}
+    return found
 
 
 def _own_folder() -> Path:

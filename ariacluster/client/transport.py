@@ -21,6 +21,7 @@ import msgspec
 from aiohappyeyeballs import start_connection
 
 from ariacluster import __version__
+from ariacluster.client import local_nodes
 from ariacluster.domain.errors import (
     AriaClusterError,
     InvalidInput,
@@ -116,11 +117,12 @@ class Transport:
     the connection fails or the cluster has no leader.
     """
 
-    def __init__(self, url: str, deadline: float, client: str = "") -> None:
+    def __init__(self, url: str, deadline: float, client: str = "", *, as_owner: bool = False) -> None:
         self.url = url
         self.deadline = deadline
         self.is_stale = False
         self._client = client
+        self._as_owner = as_owner
         self._tls: ssl.SSLContext | None = None
         self._connected_once = False
 
@@ -239,6 +241,8 @@ class Transport:
     ) -> AsyncIterator[Stream]:
         """Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early."""
         async with self._connect() as (reader, writer):
+            if self._as_owner and method == "POST" and path in (routes.TASKS, routes.TASKS_BATCH):
+                headers = {**headers, **await _owner_header(writer)}
             http = h11.Connection(h11.CLIENT)
             request = h11.Request(
                 method=method, target=f"{self._parts.path}{path}", headers=self._headers(headers, body)
@@ -319,6 +323,13 @@ class Transport:
 
     def _not_a_node(self) -> NotReached:
         return NotReached(message("client.not_a_node", url=self.url))
+
+
+async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:
+    """Choose the token by the connection, not by the URL: a name such as `localhost` may also lead to another program."""
+    source, target = writer.get_extra_info("sockname"), writer.get_extra_info("peername")
+    token = target and await asyncio.to_thread(local_nodes.owner_token, source[0], *target[:2])
+    return {routes.OWNER_TOKEN: token} if token else {}
 
 
 def _encode_body(body: msgspec.Struct) -> bytes:

@@ -82,6 +82,12 @@ def is_this_machine(address: str) -> bool:
     )
 
 
+def is_own_name(host: str) -> bool:
+    """Return whether the name, in lower case, means this machine without a lookup (RFC 6761, section 6.3)."""
+    name, own = host.rstrip("."), socket.gethostname().lower()
+    return name in ("localhost", own, f"{own}.local") or name.endswith(".localhost")
+
+
 def is_local(address: str) -> bool:
     """Return whether the IP address leads to this machine, whose firewall doesn't stop its own connections, or is link-local.
     An open node must not send requests there for anybody."""

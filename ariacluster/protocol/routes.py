@@ -88,6 +88,9 @@ STALE = "X-AriaCluster-Stale"
 CLIENT = "X-AriaCluster-Client"
 """Name of the client, such as `web` or `cli@laptop`. The history shows it with its address."""
 
+OWNER_TOKEN = "X-AriaCluster-Owner"
+"""Proves that new tasks come from the node's own user on its machine; see `client.local_nodes`."""
+
 PEER_KEY = "X-AriaCluster-Peer"
 """`peer_token`: authenticates a member."""
 

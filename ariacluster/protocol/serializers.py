@@ -6,6 +6,7 @@ from functools import lru_cache
 from zoneinfo import ZoneInfo
 
 from ariacluster.domain import credentials
+from ariacluster.domain.aria2_errors import LOCAL_SERVER
 from ariacluster.domain.duplicates import info_hash_of
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.history import Entry
@@ -129,7 +130,8 @@ def _info_hash(task: Task) -> str | None:
 
 
 def _needs_link(task: Task) -> bool:
-    return task.state is TaskState.FAILED and bool(task.failures) and task.failures[-1].kind is FailureKind.LINK
+    last = task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
+    return last is not None and last.kind is FailureKind.LINK and last.code != LOCAL_SERVER
 
 
 MAX_WAITS_FOR = 10

@@ -6,6 +6,7 @@ This is the only module that names every adapter.
 import asyncio
 import contextlib
 import os
+import secrets
 import socket
 from functools import partial
 from typing import Any
@@ -77,6 +78,7 @@ from ariacluster_node.services.node_actions import NodeActions
 from ariacluster_node.services.node_liveness import NodeStatusTable
 from ariacluster_node.services.notifications import Notifications
 from ariacluster_node.services.origin_checks import BackgroundChecks
+from ariacluster_node.services.owner_links import OwnerLinks
 from ariacluster_node.services.replica import Replica
 from ariacluster_node.services.settings_updates import SettingsService
 from ariacluster_node.services.share_links import ShareLinks
@@ -159,6 +161,7 @@ class Node:
         self._saved_membership = await self._state_store.membership()
         _check_cluster_name(self._saved_membership, settings)
         await self._state_store.check_log(self._saved_membership)
+        self._saved_permissions = await self._state_store.permissions()
 
     async def _open_download_folder(self) -> None:
         settings = self._settings
@@ -182,6 +185,7 @@ class Node:
             listening_sockets.listen(self._settings.bind, self._settings.port, "API"),
             *self._open_rpc_port(),
         ]
+        self._bound_to = _bound_address(self._api_sockets[0])
         for listener in self._api_sockets:
             self._cleanup.callback(listener.close)
         self._open_consensus_socket()
@@ -248,7 +252,7 @@ class Node:
     def _create_member(self) -> Member:
         """Return this node as the cluster's table describes it."""
         settings = self._settings
-        address = local_address(settings.bind) if settings.bind in ANY_ADDRESS else settings.bind
+        address = local_address(settings.bind) if settings.bind in ANY_ADDRESS else self._bound_to
         return Member(
             id=self._node_id,
             name=self._name,
@@ -314,6 +318,16 @@ class Node:
         """Create the services that check, download and report tasks."""
         settings, replica, clock = self._settings, self._replica, self._clock
         me = self._local_node.member
+        has_proxy = any(value for key, value in node_proxies(settings.proxy, os.environ).items() if key != "no-proxy")
+        self._owner_links = OwnerLinks(
+            replica,
+            me,
+            self._credentials,
+            self._saved_permissions,
+            save=self._state_store.save_permissions,
+            # Its own resolver, so that its lookups leave room for those of downloads.
+            lookup=None if has_proxy else Resolver().addresses,
+        )
         origin_probe = DecryptingOriginProbe(self._origin_client, self._credentials)
         self._documents = Documents(
             replica, DocumentFolder(settings.data_folder / "documents"), self._peer_client, clock
@@ -329,11 +343,12 @@ class Node:
             self._folders,
             # Not shared with the heartbeats: it measures CPU use from one call to the next.
             machine=LocalMachine(settings.download_folder),
-            checks=BackgroundChecks(origin_probe, self._folders),
+            checks=BackgroundChecks(origin_probe, self._folders, self._owner_links.servers_of),
             secrets=self._credentials,
             documents=self._documents,
             usage=self._usage,
             me=me,
+            local_servers=self._owner_links.servers_of,
             handoffs=HandoffTarget(replica, self._folders, self._peer_client),
         )
         self._heartbeats = Heartbeats(
@@ -351,10 +366,12 @@ class Node:
         replica, clock = self._replica, self._clock
         self._history = HistoryService(replica)
         node_actions = NodeActions(replica, self._node_status, clock)
-        submissions = Submissions(replica, self._local_node, clock, self._credentials, self._documents)
+        owner_links = None if self._settings.allow_local or self._settings.witness else self._owner_links
+        submissions = Submissions(replica, self._local_node, clock, self._credentials, self._documents, owner_links)
         tasks = TaskActions(replica, self._node_status, submissions, clock)
         task_query = TaskQuery(replica, tasks, node_actions, TaskIndex(replica, self._node_status, clock), clock)
         return Services(
+            owner_token=secrets.token_hex(32),
             tasks=tasks,
             members=node_actions,
             overview=Overview(
@@ -404,7 +421,7 @@ class Node:
         peer_files.add_partial_routes(application, HandoffSource(self._replica, self._folders, self._worker.writes))
         self._add_aria2_rpc(application, services)
         await self._cleanup.enter_async_context(connection_limits.running_server(application, *self._api_sockets))
-        self._cleanup.enter_context(local_nodes.registered(self._describe()))
+        self._cleanup.enter_context(local_nodes.registered(self._describe(), services.owner_token))
 
     def _add_aria2_rpc(self, application: web.Application, services: Services) -> None:
         lists = TaskLists(self._replica, self._node_status, self._clock)
@@ -414,12 +431,12 @@ class Node:
 
     def _describe(self) -> RunningNode:
         settings = self._settings
-        host = _local_hosts(settings.bind)[0]
+        host = _local_hosts(self._bound_to)[0]
         return RunningNode(
             pid=os.getpid(),
             name=self._name,
             url=f"http://{host}:{settings.port}",
-            settings=msgspec.to_builtins(settings.for_other_programs()),
+            settings=msgspec.to_builtins(settings.for_other_programs()) | {"bind": self._bound_to},
         )
 
     async def _start_discovery(self) -> None:
@@ -533,6 +550,11 @@ class Node:
         if not self._prints_events:
             self._prints_events = True
             self._history.watch(lambda entries: terminal.print_events(entries, me.id))
+
+
+def _bound_address(listener: socket.socket) -> str:
+    """Return the IP address of the socket, with its scope. `--bind` may be a name."""
+    return socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
 
 
 def _local_hosts(bind: str) -> list[str]:

@@ -34,7 +34,9 @@ class FakeOriginProbe:
         """Unblock waiting and future probes."""
         self._free.set()
 
-    async def probe(self, spec: TaskSpec, *, skip_head: bool = False) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
+    ) -> Probe | None:
         url = _link(spec)
         if url is None or _names_a_document(spec):
             return None
@@ -48,7 +50,7 @@ class FakeOriginProbe:
             self.in_flight -= 1
         return self.answers.get(url, self.otherwise)
 
-    async def is_unreachable(self, spec: TaskSpec) -> bool:
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
         return self.all_away
 
 

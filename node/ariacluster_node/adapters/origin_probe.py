@@ -22,7 +22,7 @@ from ariacluster.domain.errors import ConfigError
 from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
-from ariacluster.protocol.allowed_networks import is_local
+from ariacluster.protocol.allowed_networks import is_local, is_this_machine
 from ariacluster.protocol.validator_headers import validator_of
 from ariacluster_node.ports.network import Probe
 from ariacluster_node.ports.system import Clock
@@ -253,7 +253,7 @@ TRY_GET = frozenset({403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
 
 
-ProxiesFor = Callable[[Mapping[str, str]], contextlib.AbstractAsyncContextManager[Mapping[str, str]]]
+ProxiesFor = Callable[[Mapping[str, str], tuple[str, ...]], contextlib.AbstractAsyncContextManager[Mapping[str, str]]]
 """See `EgressProxy.proxies_for`."""
 
 
@@ -279,7 +279,7 @@ class HttpOriginProbe:
         allow_local: bool = False,
         tls: ssl.SSLContext | bool = True,
         behind_proxy: bool = False,
-        proxies_for: ProxiesFor = lambda _: contextlib.nullcontext({}),
+        proxies_for: ProxiesFor = lambda *_: contextlib.nullcontext({}),
     ) -> None:
         """`tls`: how to verify servers, False: not at all. `behind_proxy`: the node must not connect to servers directly."""
         self._tls = tls
@@ -316,13 +316,15 @@ class HttpOriginProbe:
         if not self._allow_local and is_local(address):
             raise OSError("This node asks no servers on its own machine.")
 
-    async def probe(self, spec: TaskSpec, *, skip_head: bool = False) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
+    ) -> Probe | None:
         try:
             if (session := self._session) is None or (link := link_of(spec)) is None:
                 return None
             url = parse(link)
             async with asyncio.timeout(ANSWER_TIMEOUT), contextlib.AsyncExitStack() as stack:
-                if proxies := await stack.enter_async_context(self._proxies_for(spec.options)):
+                if proxies := await stack.enter_async_context(self._proxies_for(spec.options, local_servers)):
                     # The egress proxy is on this machine, and checks the addresses itself.
                     session = await stack.enter_async_context(_create_session(aiohttp.TCPConnector(force_close=True)))
                 probe = None if skip_head else await self._ask(session, proxies, "HEAD", spec, url)
@@ -334,22 +336,23 @@ class HttpOriginProbe:
             log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
             return None
 
-    async def is_unreachable(self, spec: TaskSpec) -> bool:
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
         origins = [] if self._behind_proxy or PROXIES & spec.options.keys() else origins_of(spec)
         for origin in origins:
             host, _, port = origin.rpartition(":")
             with contextlib.suppress(OSError, TimeoutError, UnicodeError):  # TimeoutError: of `asyncio.timeout`
                 async with asyncio.timeout(ANSWER_TIMEOUT):
-                    await self._connect(host.strip("[]"), int(port))
+                    await self._connect(host.strip("[]"), int(port), is_permitted=origin in local_servers)
                 return False
         return bool(origins)
 
-    async def _connect(self, host: str, port: int) -> None:
+    async def _connect(self, host: str, port: int, *, is_permitted: bool) -> None:
         """Connect to any address of the host and close again. Raises `OSError`."""
         refusal = OSError("It has no address.")
         for found in await self._names.resolve(host, port, socket.AF_UNSPEC):
             try:
-                self._check_address(found["host"])
+                if not (is_permitted and is_this_machine(found["host"])):
+                    self._check_address(found["host"])
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     _, writer = await asyncio.open_connection(found["host"], found["port"])
             except (OSError, TimeoutError) as error:

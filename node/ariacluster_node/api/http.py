@@ -66,6 +66,8 @@ class Services:
     forwarder: Forwarder
     usage: UsageMeter
     notifications: Notifications
+    owner_token: str = ""
+    """See `routes.OWNER_TOKEN`."""
     possibly_stale: bool = False
     """True if this node could not confirm in time that its copy has all committed writes."""
 

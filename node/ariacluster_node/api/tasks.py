@@ -1,5 +1,7 @@
 """Handlers for tasks and the status of the cluster."""
 
+import hmac
+
 from aiohttp import web
 
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotFound, TaskNotFound, Unavailable
@@ -101,7 +103,8 @@ async def status(request: web.Request) -> web.Response:
 async def submit(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
     create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT)
-    task = services.tasks.show(await services.submissions.submit(create, _idempotency_key(request)))
+    task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=_is_from_owner(request))
+    task = services.tasks.show(task_id)
     return json_response(task, status=201, headers={"Location": paths.TASK.format(id=task.id)})
 
 
@@ -117,7 +120,8 @@ async def submit(request: web.Request) -> web.Response:
 )
 async def batch(request: web.Request) -> web.Response:
     body = await parse_body(request, BatchRequest, max_bytes=MAX_BATCH_BYTES)
-    return json_response(await request.app[SERVICES].submissions.submit_all(body.tasks, _idempotency_key(request)))
+    submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
+    return json_response(await submissions.submit_all(body.tasks, key, by_owner=_is_from_owner(request)))
 
 
 @routes.operation(
@@ -327,6 +331,11 @@ for action in paths.TASK_ACTIONS:
 async def run_action(request: web.Request) -> web.Response:
     services = await write_services(request)
     return json_response(await services.tasks.run_action(request.match_info["action"], request.match_info["id"]))
+
+
+def _is_from_owner(request: web.Request) -> bool:
+    given = request.headers.get(paths.OWNER_TOKEN, "")
+    return bool(given) and given.isascii() and hmac.compare_digest(given, request.app[SERVICES].owner_token)
 
 
 def _idempotency_key(request: web.Request) -> str | None:

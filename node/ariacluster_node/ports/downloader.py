@@ -28,6 +28,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     connections: int = 0
     source: str = ""
     is_retry: bool = False
+    local_servers: tuple[str, ...] = ()
+    """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 

@@ -143,13 +143,15 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OriginProbe(Protocol):
-    """Requests to origin servers, without downloading the file. Never raises."""
+    """Requests to origin servers, without downloading the file. Never raises. `local_servers`: see `Job`."""
 
-    async def probe(self, spec: TaskSpec, *, skip_head: bool = False) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
+    ) -> Probe | None:
         """Return what the origin server says about the file. None if it does not answer in time, or for non-HTTP links.
         `skip_head`: ask with GET at once, because some servers answer HEAD differently."""
 
-    async def is_unreachable(self, spec: TaskSpec) -> bool:
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
         """Return whether no origin server accepts a connection. False if the task uses a proxy or has no server."""
 
 

@@ -21,6 +21,13 @@ class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
     chunks: list[bytes]
 
 
+class Permission(NamedTuple):
+    """A task may use these `servers` (`host:port`) on this machine while its request has the digest `request`."""
+
+    request: str
+    servers: tuple[str, ...]
+
+
 class NodeStateStore(Protocol):
     """The state of this node on its disk, beside the Raft log. Saved data is durable when a call returns. Raises `StartFailed`
     with the name of the file that it cannot read or write."""

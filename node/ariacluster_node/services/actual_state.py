@@ -40,7 +40,12 @@ class Aria2State:
     """
 
     def __init__(
-        self, downloader: Downloader, clock: Callable[[], float], secrets: CredentialStore, documents: Documents
+        self,
+        downloader: Downloader,
+        clock: Callable[[], float],
+        secrets: CredentialStore,
+        documents: Documents,
+        local_servers: Callable[[Task], tuple[str, ...]],
     ) -> None:
         self.downloads: dict[str, Download] = {}
         self.attempts: dict[str, int] = {}
@@ -56,6 +61,7 @@ class Aria2State:
         self._clock = clock
         self._secrets = secrets
         self._documents = documents
+        self._local_servers = local_servers
 
     @property
     def crashing(self) -> list[CrashingTask]:
@@ -150,6 +156,7 @@ class Aria2State:
             headers=spec.headers,
             checksum=spec.checksum,
             connections=task.connections,
+            local_servers=self._local_servers(task),
             is_retry=task.failed_attempts > 0,
         )
 

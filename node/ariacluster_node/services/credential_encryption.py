@@ -96,12 +96,16 @@ class DecryptingOriginProbe:
         self._origins = origins
         self._secrets = secrets
 
-    async def probe(self, spec: TaskSpec, *, skip_head: bool = False) -> Probe | None:
+    async def probe(
+        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
+    ) -> Probe | None:
         try:
-            return await self._origins.probe(self._secrets.decrypt(spec), skip_head=skip_head)
+            return await self._origins.probe(
+                self._secrets.decrypt(spec), skip_head=skip_head, local_servers=local_servers
+            )
         except AriaClusterError as error:
             log.info("origin check skipped", reason=error.detail)
             return None
 
-    async def is_unreachable(self, spec: TaskSpec) -> bool:
-        return await self._origins.is_unreachable(spec)
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
+        return await self._origins.is_unreachable(spec, local_servers=local_servers)

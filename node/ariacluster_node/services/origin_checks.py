@@ -43,7 +43,13 @@ class CheckResult(NamedTuple):
 class BackgroundChecks:
     """Slow checks that the worker doesn't wait for: one per task and purpose. A result is kept until it is taken."""
 
-    def __init__(self, origins: OriginProbe, folders: DownloadStorage) -> None:
+    def __init__(
+        self,
+        origins: OriginProbe,
+        folders: DownloadStorage,
+        local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
+    ) -> None:
+        self._local_servers = local_servers
         self._origins = origins
         self._folders = folders
         self._group: asyncio.TaskGroup | None = None
@@ -82,12 +88,12 @@ class BackgroundChecks:
                 return CheckResult(None)
             if kind is CheckKind.FAULT:
                 async with self._gate:
-                    away = await self._origins.is_unreachable(task.spec)
+                    away = await self._origins.is_unreachable(task.spec, local_servers=self._local_servers(task))
                     return CheckResult(None if away else await self._probe_partial(task), away)
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._gate:
                 if kind is CheckKind.START:
                     return CheckResult(await self._probe_partial(task))
-                return CheckResult(await self._origins.probe(task.spec))
+                return CheckResult(await self._origins.probe(task.spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
 
@@ -95,7 +101,7 @@ class BackgroundChecks:
         """Return what aria2 would get for the link; None if there is no partial file to protect."""
         if await self._folders.current_file_name(task.id) is None:
             return None
-        return await self._origins.probe(task.spec, skip_head=True)
+        return await self._origins.probe(task.spec, skip_head=True, local_servers=self._local_servers(task))
 
 
 def has_file_info(probe: Probe | None) -> bool:

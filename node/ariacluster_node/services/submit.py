@@ -35,6 +35,7 @@ from ariacluster.units import format_size
 from ariacluster_node.ports.system import Clock
 from ariacluster_node.services.credential_encryption import CredentialStore
 from ariacluster_node.services.membership import LocalNode
+from ariacluster_node.services.owner_links import OwnerLinks
 from ariacluster_node.services.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.services.uploads import Documents
 
@@ -66,28 +67,34 @@ class Submissions:
         clock: Clock,
         secrets: CredentialStore,
         documents: Documents,
+        owner_links: OwnerLinks | None = None,
     ) -> None:
+        """`owner_links`: None if links to this machine need no permission."""
+        self._owner_links = owner_links
         self._replica = replica
         self._local_node = local_node
         self._clock = clock
         self._secrets = secrets
         self._documents = documents
 
-    async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "") -> str:
+    async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
-        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file."""
+        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
+        `owner_links`."""
         spec = await self._with_document(create) or self._spec(create)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
-        [outcome] = await self._replica.propose([submit])
+        [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))
         if isinstance(outcome, Refusal):
             raise _refused(outcome)
         return task_id
 
-    async def submit_all(self, creates: Sequence[TaskCreate], key: str | None) -> BatchResult:
+    async def submit_all(
+        self, creates: Sequence[TaskCreate], key: str | None, *, by_owner: bool = False
+    ) -> BatchResult:
         """Submit several tasks; some may be refused. Committed when this returns. Of two duplicates, the first is accepted."""
-        return await self._submit_batch([(0, create) for create in creates], key, field="tasks")
+        return await self._submit_batch([(0, create) for create in creates], key, field="tasks", by_owner=by_owner)
 
     async def import_list(self, request: ImportRequest, key: str | None) -> BatchResult:
         """Submit the tasks of a list or aria2 input file. `defaults` applies where the list has no value."""
@@ -130,7 +137,12 @@ class Submissions:
     # -- inside -------------------------------------------------------------------------------------------------
 
     async def _submit_batch(
-        self, wanted: Sequence[tuple[int, TaskCreate | InvalidInput]], key: str | None, *, field: str
+        self,
+        wanted: Sequence[tuple[int, TaskCreate | InvalidInput]],
+        key: str | None,
+        *,
+        field: str,
+        by_owner: bool = False,
     ) -> BatchResult:
         if len(wanted) > MAX_BATCH:
             raise InvalidInput(message("request.many_tasks", most=MAX_BATCH, n=len(wanted)), field=field)
@@ -161,13 +173,16 @@ class Submissions:
             places.append(position)
             results.append(BatchItem(id=task_id, line=line))
         refused = 0
-        outcomes = await self._replica.propose_many(submits, at_once=MAX_IN_FLIGHT)
+        outcomes = await self._replica.propose_many(await self._permitted(submits, by_owner), at_once=MAX_IN_FLIGHT)
         for place, outcome in zip(places, outcomes, strict=True):
             if isinstance(outcome, Refusal):
                 results[place] = BatchItem(problem=problem_of(_refused(outcome)), line=wanted[place][0])
                 refused += 1
         accepted = len(submits) - refused
         return BatchResult(accepted=accepted, refused=len(wanted) - accepted, results=results)
+
+    async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
+        return await self._owner_links.permit(submits) if by_owner and self._owner_links else submits
 
     def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
         return Submit(

@@ -74,11 +74,12 @@ class Worker:
         documents: Documents,
         usage: UsageMeter,
         me: Member,
+        local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
     ) -> None:
-        """`me` has the tags this node was started with. The table may not have them yet."""
+        """`me` has the tags this node was started with. The table may not have them yet. `local_servers`: see `Job`."""
         self._me = me
         self._replica = replica
-        self._aria2 = Aria2State(downloader, _now, secrets, documents)
+        self._aria2 = Aria2State(downloader, _now, secrets, documents, local_servers)
         self._health = HealthMonitor(folders, machine, _now)
         self._checks = checks
         self._handoffs = handoffs

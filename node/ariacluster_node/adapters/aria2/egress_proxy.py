@@ -23,7 +23,7 @@ from aiohttp import web
 from ariacluster.domain.aria2_errors import LOCAL_SERVER, NO_CONNECTION, OTHER_SERVER, UNKNOWN_HOST
 from ariacluster.domain.credentials import is_trusted
 from ariacluster.domain.url_parser import Url, decoded, split
-from ariacluster.protocol.allowed_networks import contains, is_local
+from ariacluster.protocol.allowed_networks import contains, is_local, is_own_name, is_this_machine
 from ariacluster_node.adapters.aria2 import torrent_padding
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, options_of
 from ariacluster_node.adapters.aria2.egress_tunnel import Tunnel
@@ -46,12 +46,13 @@ class Proxy(NamedTuple):
 
 class Route(NamedTuple):
     """`servers`: the only servers that a download with secrets may connect to (`scheme://host:port`); None for any.
-    `proxies`: by scheme. `no_proxy`: aria2's option. `repair_headers`: see `Aria2Job`."""
+    `proxies`: by scheme. `no_proxy`: aria2's option. `repair_headers`, `local_servers`: see `Aria2Job`."""
 
     servers: tuple[str, ...] | None = None
     proxies: tuple[tuple[str, Proxy], ...] = ()
     no_proxy: str = ""
     repair_headers: bool = False
+    local_servers: tuple[str, ...] = ()
 
     def allows(self, target: Url) -> bool:
         if self.servers is None:
@@ -60,10 +61,18 @@ class Route(NamedTuple):
             return any(server.host == target.host and "ftp" in server.scheme for server in map(split, self.servers))
         return is_trusted(server_of(target), self.servers)
 
+    def is_permitted(self, target: Url) -> bool:
+        return f"{target.host}:{target.port}" in self.local_servers
+
     def proxy_for(self, target: Url) -> Proxy | None:
         if any(_matches(target.host.strip("[]"), entry.strip()) for entry in self.no_proxy.lower().split(",")):
             return None
-        return dict(self.proxies).get(target.scheme)
+        proxy = dict(self.proxies).get(target.scheme)
+        # For the node's proxy, the owner's link to this machine would mean another one.
+        return None if proxy and proxy.of_node and self.has_local_server(target.host) else proxy
+
+    def has_local_server(self, host: str) -> bool:
+        return any(server.rpartition(":")[0] == host for server in self.local_servers)
 
 
 def server_of(url: Url) -> str:
@@ -178,32 +187,33 @@ class EgressProxy:
         needs_proxy = job.metalink_mirrors or job.has_secrets or job.padding_seeds or job.repair_headers
         if self._allow_local and not (needs_lookup or needs_proxy):
             return options
-        route = route_of(job.options, self._proxies)._replace(repair_headers=job.repair_headers)
+        route = route_of(job.options, self._proxies)._replace(
+            repair_headers=job.repair_headers, local_servers=job.local_servers
+        )
         if job.sends_secrets:
             route = route._replace(servers=tuple(sorted({server_of(split(link)) for link in job.links})))
         proxies = await self._open(route, job.gid, with_padding=bool(job.padding_seeds))
-        # An IP address can't change after it was checked, so aria2 can connect directly.
-        direct = [ip for url in urls if route == Route() and (ip := _address_of(url.host)) and not is_local(ip)]
         # Many proxies allow tunnels only for HTTPS. The egress proxy itself can't answer a GET for an FTP link.
         can_get = (route.proxies or route.repair_headers) and all(
             url.scheme != "ftp" or route.proxy_for(url) for url in urls
         )
         options = {key: value for key, value in options.items() if "-proxy" not in key}
-        if not direct:
-            options.pop("ftp-pasv", None)  # the server can't connect back through a proxy
+        options.pop("ftp-pasv", None)  # the server can't connect back through a proxy
         return options | {
             **{f"{scheme}-proxy": url for scheme, url in proxies.items()},
             "proxy-method": options.get("proxy-method", "get") if can_get else "tunnel",
-            "no-proxy": ",".join(direct),
+            "no-proxy": "",  # not even for an IP address, which may become one of this machine
         }
 
     @contextlib.asynccontextmanager
-    async def proxies_for(self, options: Mapping[str, str]) -> AsyncIterator[Mapping[str, str]]:
+    async def proxies_for(
+        self, options: Mapping[str, str], local_servers: tuple[str, ...] = ()
+    ) -> AsyncIterator[Mapping[str, str]]:
         """Yield the proxy URLs by scheme that lead the node's own requests the same way as a download with these options;
-        none if it uses no proxy."""
-        route, user = route_of(options, self._proxies), secrets.token_hex(8)
+        none if it uses no proxy and no server on this machine."""
+        route, user = route_of(options, self._proxies)._replace(local_servers=local_servers), secrets.token_hex(8)
         try:
-            yield await self._open(route, user) if route.proxies else {}
+            yield await self._open(route, user) if route.proxies or local_servers else {}
         finally:
             self.forget(user)
 
@@ -264,7 +274,7 @@ class EgressProxy:
             if is_tunnel and proxy is None:
                 tunnel.transport.write(b"HTTP/1.1 200 Connection Established\r\n\r\n")
                 await asyncio.sleep(GREETING_DELAY_S if scheme == "ftp" else 0)
-                await tunnel.join(server)
+                await tunnel.join(server, watch_ftp=scheme == "ftp" and route.is_permitted(target))
             else:
                 await tunnel.join(server, _forwarded(request, proxy), repair=route.repair_headers and not is_tunnel)
             unless_joined.pop_all()
@@ -276,12 +286,19 @@ class EgressProxy:
         if not route.allows(target):
             raise Refusal(OTHER_SERVER)
         if proxy is None:
-            return await self._dial(target.host, target.port, allow_local=self._allow_local)
-        if not self._allow_local and (target.host == "localhost" or is_local(_address_of(target.host))):
+            is_permitted = route.is_permitted(target) or self._is_ftp_data(route, target)
+            return await self._dial(target.host, target.port, allow_local=self._allow_local, is_permitted=is_permitted)
+        if not self._allow_local and (is_own_name(target.host) or is_local(target.host.rstrip("."))):
             raise Refusal(LOCAL_SERVER)  # other names are for the proxy to look up
         return await self._dial(proxy.host, proxy.port, allow_local=self._allow_local or proxy.of_node)
 
-    async def _dial(self, host: str, port: int, *, allow_local: bool) -> socket.socket:
+    def _is_ftp_data(self, route: Route, target: Url) -> bool:
+        """Return whether a permitted FTP server has named the target for its data connection."""
+        if target.scheme != "ftp" or not route.has_local_server(target.host) or route not in self._listeners:
+            return False
+        return any(tunnel.data_port == target.port for tunnel in self._listeners[route].tunnels)
+
+    async def _dial(self, host: str, port: int, *, allow_local: bool, is_permitted: bool = False) -> socket.socket:
         if not (addresses := await self._addresses(host)):
             raise Refusal(UNKNOWN_HOST)
         # IPv4 first: behind a proxy, aria2 uses an FTP command that doesn't work with IPv6.
@@ -294,7 +311,7 @@ class EgressProxy:
                 (address, port),
             )
             for address in sorted(addresses, key=lambda address: ":" in address)
-            if allow_local or not is_local(address)
+            if allow_local or not is_local(address) or (is_permitted and is_this_machine(address))
         ]
         if not allowed:
             raise Refusal(LOCAL_SERVER)

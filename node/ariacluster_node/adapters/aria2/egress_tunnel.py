@@ -13,6 +13,10 @@ MAX_HEAD_BYTES = 64 * 1024
 
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 _KEPT_HEADER = re.compile(rb"(?!(?:proxy-)?connection:)[^\s:]+:", re.IGNORECASE)
+_PASSIVE_REPLY = re.compile(
+    rb"^22[79] [^(\n]{0,100}\((?:\|{3}(\d{1,5})\||(?:\d{1,3},){4}(\d{1,3}),(\d{1,3}))\)", re.MULTILINE
+)
+_MAX_REPLY_BYTES = 256
 
 
 class _End(asyncio.Protocol):
@@ -70,6 +74,19 @@ class _RepairingEnd(_End):
             self.transport.abort()
 
 
+class _FtpControlEnd(_End):
+    """The end at an FTP server. `data_port`: the port of its latest reply to PASV (RFC 959) or EPSV (RFC 2428)."""
+
+    data_port = 0
+    _latest = b""
+
+    def data_received(self, data: bytes) -> None:
+        self._latest = (self._latest + data)[-_MAX_REPLY_BYTES:]
+        for port, high, low in _PASSIVE_REPLY.findall(self._latest):
+            self.data_port = int(port) if port else 256 * int(high) + int(low)
+        super().data_received(data)
+
+
 class Tunnel(_End):
     """The end at aria2. `handle` gets the request, and must call `join` or close the transport. The tunnel is in `tunnels`
     while it is open."""
@@ -81,12 +98,23 @@ class Tunnel(_End):
         self._handle = handle
         self._tunnels = tunnels
         self._request = b""
+        self._server_end: _End | None = None
         self._handler: asyncio.Task[None] | None = None
 
-    async def join(self, server: socket.socket, request: bytes = b"", *, repair: bool = False) -> None:
-        """Send `request` to the connected server, and from then on all that aria2 sends. `repair`: see `_RepairingEnd`."""
-        end = _RepairingEnd if repair else _End
-        self.other, _ = await asyncio.get_running_loop().create_connection(lambda: end(self.transport), sock=server)
+    @property
+    def data_port(self) -> int:
+        """The port at which the FTP server expects the data connection; 0 if there is none."""
+        return self._server_end.data_port if isinstance(self._server_end, _FtpControlEnd) else 0
+
+    async def join(
+        self, server: socket.socket, request: bytes = b"", *, repair: bool = False, watch_ftp: bool = False
+    ) -> None:
+        """Send `request` to the connected server, and from then on all that aria2 sends. `repair`: see `_RepairingEnd`.
+        `watch_ftp`: keep `data_port` up to date."""
+        end = _RepairingEnd if repair else _FtpControlEnd if watch_ftp else _End
+        self.other, self._server_end = await asyncio.get_running_loop().create_connection(
+            lambda: end(self.transport), sock=server
+        )
         self.other.write(request)
         self.transport.resume_reading()
 

@@ -16,7 +16,7 @@ import msgspec
 from ariacluster.domain.cluster_choice import Membership
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.adapters.storage.safe_paths import write_durably
-from ariacluster_node.ports.storage import PendingImport
+from ariacluster_node.ports.storage import PendingImport, Permission
 
 _PRIVATE_FILE = 0o600
 _PRIVATE_FOLDER = 0o700
@@ -48,7 +48,12 @@ class _SavedImport(msgspec.Struct, frozen=True, kw_only=True):
     pending_import: PendingImport
 
 
-F = TypeVar("F", _Identity, _SavedMembership, _LogNote)
+class _SavedPermissions(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    tasks: dict[str, Permission]
+
+
+F = TypeVar("F", _Identity, _SavedMembership, _LogNote, _SavedPermissions)
 
 _LOG_FILES = "log-" + "[0-9]" * 12
 """Log segments must exist; a snapshot does not contain this node's vote."""
@@ -83,6 +88,15 @@ class NodeState:
     async def save_membership(self, membership: Membership) -> None:
         """Remember the cluster; on the disk when this returns."""
         await asyncio.to_thread(self._save, "membership.json", _SavedMembership(membership=membership))
+
+    async def permissions(self) -> dict[str, Permission]:
+        """Return the permissions for the owner's links to this machine, by task id."""
+        kept = await asyncio.to_thread(self._load, "owner-links.json", _SavedPermissions)
+        return kept.tasks if kept else {}
+
+    async def save_permissions(self, tasks: dict[str, Permission]) -> None:
+        """Replace the permissions; on the disk when this returns."""
+        await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
 
     async def record_log(self, cluster_id: str) -> None:
         """Durably record that this node has a log. Call this before it can become a voter."""
@@ -228,7 +242,7 @@ class NodeState:
         except ValueError as error:  # includes msgspec's errors
             raise _damaged(path, "not what this program writes") from error
 
-    def _save(self, name: str, value: _Identity | _SavedMembership | _LogNote) -> None:
+    def _save(self, name: str, value: _Identity | _SavedMembership | _LogNote | _SavedPermissions) -> None:
         path = self.folder / name
         try:
             write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)
