@@ -29,7 +29,9 @@ PRIVATE: tuple[Network, ...] = tuple(
     )
 )  # fmt: skip
 
-LOOPBACK: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("127.0.0.0/8", "::1", "0.0.0.0/8", "::")))
+LOCALHOST: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("127.0.0.0/8", "::1")))
+
+LOOPBACK: tuple[Network, ...] = (*LOCALHOST, *map(ipaddress.ip_network, ("0.0.0.0/8", "::")))
 """A connection to the unspecified address goes to loopback, too."""
 
 LINK_LOCAL: tuple[Network, ...] = tuple(map(ipaddress.ip_network, ("169.254.0.0/16", "fe80::/10", "fd00:ec2::254")))
@@ -94,6 +96,11 @@ def is_local(address: str) -> bool:
     return contains(LINK_LOCAL, address) or is_this_machine(address)
 
 
+def listens_on_loopback(listener: socket.socket) -> bool:
+    """Return whether only this machine can connect to the socket."""
+    return contains(LOCALHOST, listener.getsockname()[0])
+
+
 def on_link() -> list[Network]:
     """Return the networks of this machine's interfaces."""
     found: list[Network] = []
@@ -108,17 +115,19 @@ def on_link() -> list[Network]:
 
 
 class Admission:
-    """Access control by address. `allowed`: additional networks from the configuration. Thread-safe."""
+    """Access control by address. `allowed`: additional networks from the configuration. `loopback`: the server listens on
+    loopback only, and trusts no other network by itself. Thread-safe."""
 
     def __init__(
         self,
         allowed: Iterable[str] = (),
         *,
+        loopback: bool = False,
         interfaces: Callable[[], Iterable[Network]] = on_link,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._allowed = (*PRIVATE, *map(parse, allowed))
-        self._interfaces = interfaces
+        self._allowed = (*(LOCALHOST if loopback else PRIVATE), *map(parse, allowed))
+        self._interfaces = (lambda: ()) if loopback else interfaces
         self._clock = clock
         self._local: tuple[float, tuple[Network, ...]] = (float("-inf"), ())
         self._logged_at = float("-inf")

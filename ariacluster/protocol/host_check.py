@@ -11,8 +11,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from ariacluster.protocol import allowed_networks
+
 PRIVATE = (".local", ".localhost", ".lan", ".home", ".internal", ".home.arpa")
 """Domains that do not exist in the public DNS."""
+
+EXTENSIONS = frozenset({"chrome-extension", "moz-extension", "safari-web-extension", "ms-browser-extension"})
+"""URL schemes of browser extensions. Web pages cannot pretend to have them."""
 
 RESOLVER_CONFIG = Path("/etc/resolv.conf")
 
@@ -30,32 +35,51 @@ def strip_port(host: str) -> str:
     return (parts.hostname or "").rstrip(".").lower()
 
 
-def is_private(name: str) -> bool:
-    """Return whether the name (from `strip_port`) cannot exist in the public DNS: a single label, a private domain or
-    an IP address."""
-    return bool(name) and ("." not in name or name.endswith(PRIVATE) or _is_address(name))
-
-
 class KnownHosts:
     """The names under which browsers may open this machine: IP addresses, `localhost`, its host name and `names`.
 
     A name may have a private domain or a search domain of this machine, such as `nas.local` or `nas.fritz.box` for `nas`.
+
+    `loopback`: the server listens on loopback only. The network decides where all other names and addresses lead (DNS, mDNS,
+    DHCP), so only `localhost`, loopback addresses and exactly `names` are known.
     """
 
-    def __init__(self, names: Iterable[str] = ()) -> None:
-        self._names = frozenset(map(strip_port, names))
+    def __init__(self, names: Iterable[str] = (), *, loopback: bool = False) -> None:
+        self._names = frozenset(map(strip_port, names)) - {""}
+        self._loopback = loopback
 
     def __contains__(self, host: object) -> bool:
         """Return whether a `Host` header has one of the names."""
-        name = strip_port(host) if isinstance(host, str) else ""
-        if not name or _is_address(name):
-            return bool(name)
+        if not isinstance(host, str) or not (name := strip_port(host)):
+            return False
+        if self._loopback:
+            # With a dot at its end, a resolver may ask the network for `localhost`.
+            is_localhost = host.lower().partition(":")[0] == "localhost"
+            return is_localhost or name in self._names or allowed_networks.contains(allowed_networks.LOCALHOST, name)
+        if _is_address(name):
+            return True
         known = self._names | {"localhost", strip_port(socket.gethostname())}
         label, _, domain = name.partition(".")
         return name in known or (
             label in {own.partition(".")[0] for own in known}
             and (not domain or f".{domain}" in PRIVATE or domain in _search_domains())
         )
+
+    def is_nearby(self, origin: str) -> bool:
+        """Return whether a page is a browser extension, or comes from where the server can be reached: from this network, such
+        as an AriaNg on the NAS, or on loopback from this machine."""
+        try:
+            parts = urlsplit(origin)
+        except ValueError:
+            return False
+        name = strip_port(parts.netloc)
+        if parts.scheme in EXTENSIONS or name in self._names:
+            return True
+        if self._loopback:
+            return parts.netloc in self
+        if _is_address(name):
+            return allowed_networks.contains(allowed_networks.PRIVATE, name)
+        return name.endswith(PRIVATE) or (re.fullmatch(r"[^.]+", name) is not None and not name.isdigit())
 
 
 def _search_domains() -> set[str]:

@@ -38,6 +38,9 @@ DOCS = "/docs"
 LIVEZ = "/livez"
 READYZ = "/readyz"
 
+JSON_RPC = "/jsonrpc"
+XML_RPC = "/rpc"
+
 PEER_JOIN = "/peers/join"
 PEER_NODES = "/peers/nodes"
 PEER_REPORTS = "/peers/reports"
@@ -90,6 +93,10 @@ CLIENT = "X-AriaCluster-Client"
 
 OWNER_TOKEN = "X-AriaCluster-Owner"
 """Proves that new tasks come from the node's own user on its machine; see `client.local_nodes`."""
+
+OUTGOING = "X-AriaCluster-Outgoing"
+"""Marks a request that a node sends for a download or a notification, if it could pass for that of a user. Somebody else
+chooses its target, so nodes let it only read."""
 
 PEER_KEY = "X-AriaCluster-Peer"
 """`peer_token`: authenticates a member."""

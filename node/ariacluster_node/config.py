@@ -57,7 +57,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     rpc_port: Annotated[
         int,
         msgspec.Meta(ge=0, le=65535),
-        describe("Second port of the API, which aria2 clients use by default. Skipped if in use. 0: none."),
+        describe("Port that serves only aria2's RPC; its clients use it by default. Skipped if in use. 0: none."),
     ] = 6800
     rpc_secret: Annotated[str, describe("Secret that aria2 clients must send. Default: none.")] = ""
     data: Annotated[str, describe("Folder for the state of this node. Default: the platform's data folder.")] = ""
@@ -69,7 +69,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         list[str],
         describe(
             "Other host names under which this node may be opened. IP addresses, the machine's own name and the node's name "
-            "always work."
+            "always work; on loopback, only localhost and its addresses."
         ),
     ] = []
     allow_network: Annotated[

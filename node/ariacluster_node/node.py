@@ -22,7 +22,8 @@ from ariacluster.domain.cluster_choice import Membership
 from ariacluster.domain.commands import COMMAND_VERSION
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
-from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
+from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node import lifecycle, listening_sockets, logs, terminal
 from ariacluster_node.adapters import webapp_process
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags
@@ -48,11 +49,13 @@ from ariacluster_node.api import files as files_api
 from ariacluster_node.api import metrics as metrics_api
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.aria2_rpc import routes as aria2_rpc
+from ariacluster_node.api.aria2_rpc import secret as rpc_secret
 from ariacluster_node.api.aria2_rpc.live_details import Details
 from ariacluster_node.api.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.api.aria2_rpc.notifications import Notifier
 from ariacluster_node.api.http import Services
 from ariacluster_node.api.metrics import Counters
+from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.config import Settings
 from ariacluster_node.ports.downloader import Downloader
 from ariacluster_node.services.aria2_rpc_lists import TaskLists
@@ -404,13 +407,7 @@ class Node:
             services.history,
         )
         self._counters = Counters(self._replica)
-        self._admission = Admission(self._settings.allow_network)
-        application = make_app(
-            services,
-            host_names=[self._name, *self._settings.allow_host],
-            admission=self._admission,
-            trusted_origins=aria2_rpc.trusted_origins(self._settings.rpc_secret),
-        )
+        application = make_app(services, guard=self._create_guard())
         events_api.add_routes(application, self._event_hub)
         metrics_api.add_routes(application, self._counters, self._event_hub)
         peer_files.add_document_routes(application, self._documents)
@@ -423,7 +420,23 @@ class Node:
         await self._cleanup.enter_async_context(connection_limits.running_server(application, *self._api_sockets))
         self._cleanup.enter_context(local_nodes.registered(self._describe(), services.owner_token))
 
+    def _create_guard(self) -> RequestGuard:
+        settings = self._settings
+        api_socket, *rpc_sockets = self._api_sockets
+        loopback = listens_on_loopback(api_socket)
+        self._admission = Admission(settings.allow_network, loopback=loopback)
+        # The network decides where the node's name leads, so on loopback the owner has to list it.
+        self._host_names = settings.allow_host if loopback else [self._name, *settings.allow_host]
+        return RequestGuard(
+            KnownHosts(self._host_names, loopback=loopback),
+            self._admission,
+            rpc_port=settings.rpc_port if rpc_sockets else 0,
+            has_rpc_secret=bool(settings.rpc_secret),
+        )
+
     def _add_aria2_rpc(self, application: web.Application, services: Services) -> None:
+        if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
+            log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         lists = TaskLists(self._replica, self._node_status, self._clock)
         details = Details(services, lists, self._documents)
         methods = Aria2Methods(services, lists, details, secret=self._settings.rpc_secret)
@@ -451,7 +464,7 @@ class Node:
         command = webapp_process.command(
             urls=[f"http://{host}:{settings.port}" for host in _local_hosts(settings.bind)],
             storage=str(settings.data_folder / "ui"),
-            names=[self._name, *settings.allow_host],
+            names=self._host_names,
             networks=settings.allow_network,
         )
         await webapp_process.WebApp(command, listener).run()

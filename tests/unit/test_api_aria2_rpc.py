@@ -15,11 +15,11 @@ from ariacluster.domain.commands import Assign, Cancel, Complete, Fail, Resume, 
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.api.app import make_app
-from ariacluster_node.api.aria2_rpc import methods as rpc_methods
 from ariacluster_node.api.aria2_rpc import routes as aria2_rpc
 from ariacluster_node.api.aria2_rpc.live_details import Details
 from ariacluster_node.api.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.api.aria2_rpc.notifications import Notifier
+from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.services.aria2_rpc_lists import TaskLists
 from tests.support import serving
 from tests.support.fake_site import FakeSite, SiteNode, until, working
@@ -61,7 +61,7 @@ class RpcClient:
 
 
 def make_rpc_app(node: SiteNode, clock: Any, secret: str = "") -> web.Application:
-    app = make_app(node.services, trusted_origins=aria2_rpc.trusted_origins(secret))
+    app = make_app(node.services, guard=RequestGuard(has_rpc_secret=bool(secret)))
     lists = TaskLists(node.replica, node.node_status, clock)
     methods = Aria2Methods(node.services, lists, Details(node.services, lists, node.documents), secret=secret)
     aria2_rpc.add_routes(app, methods, Notifier(node.replica))
@@ -125,7 +125,7 @@ async def test_batch_answers_in_order_and_skips_other_values(rpc: RpcClient) -> 
 async def test_get_answers_one_call_a_batch_and_jsonp(rpc: RpcClient) -> None:
     parameters = base64.b64encode(json.dumps([[URL]]).encode()).decode()
     query = {"method": "aria2.addUri", "id": "q", "params": parameters}
-    async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query) as response:
+    async with rpc.session.get(f"{rpc.url}/jsonrpc", params=query, headers={"Origin": "http://nas"}) as response:
         gid = json.loads(await response.read())["result"]
     batch = base64.b64encode(json.dumps([{"id": 1, "method": "aria2.tellStatus", "params": [gid, ["gid"]]}]).encode())
     query = {"params": batch.decode(), "jsoncallback": "on.done"}
@@ -413,8 +413,7 @@ async def test_completed_magnet_with_many_files_shows_paths_but_no_passkey(site:
 # -- access -------------------------------------------------------------------------------------------------------
 
 
-async def test_secret_is_required_in_every_inner_call(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rpc_methods, "UNAUTHORIZED_DELAY_S", 0.0)
+async def test_secret_is_required_in_every_inner_call(site: FakeSite) -> None:
     async with served(site, secret="hidden") as rpc:
         assert [await rpc.call("tellActive", *token) for token in ((), ("token:x",), ("token:hidden",))] == [
             "Unauthorized", "Unauthorized", [],

@@ -17,6 +17,7 @@ from ariacluster_node.api import http as http_module
 from ariacluster_node.api import quotas
 from ariacluster_node.api.app import make_app
 from ariacluster_node.api.connection_limits import ConnectionLimiter, running_server
+from ariacluster_node.api.security import RequestGuard
 from tests.support.fake_site import FakeSite, until
 
 
@@ -77,7 +78,7 @@ async def site() -> FakeSite:
 @asynccontextmanager
 async def served(site: FakeSite) -> AsyncIterator[ApiClient]:
     node = site.nodes["m"]
-    app = make_app(node.services, host_names=["nas", "Aria.Example.org:8000"])
+    app = make_app(node.services, guard=RequestGuard(host_check.KnownHosts(["nas", "Aria.Example.org:8000"])))
     events_api.add_routes(app, node.hub)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken) as gate:

@@ -17,6 +17,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from ariacluster.domain.errors import AriaClusterError, StartFailed
 from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.protocol.allowed_networks import listens_on_loopback
 from ariacluster_ui import assets, file_proxy, pages
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, translate
@@ -228,7 +229,7 @@ def serve(
     check_nicegui()
     store = Store(urls)
 
-    webapp = create_app(store, AccessPolicy(allowed_hosts, allowed_networks))
+    webapp = create_app(store, AccessPolicy(allowed_hosts, allowed_networks, loopback=listens_on_loopback(listener)))
     if idle_timeout_s is not None:
         app.on_startup(functools.partial(stop_when_idle, idle_timeout_s))
     # ui.run only takes an address and would listen on IPv4 or IPv6, not on both.

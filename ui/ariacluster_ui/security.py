@@ -28,15 +28,18 @@ UNCHECKED_PATHS = ("/healthz",)
 
 
 class AccessPolicy:
-    """`host_names`: see `KnownHosts`; `allowed_networks`: additional networks of clients."""
+    """`host_names`, `loopback`: see `KnownHosts`; `allowed_networks`: additional networks of clients."""
 
     def __init__(
         self,
         host_names: Iterable[str] = (),
         allowed_networks: Iterable[str] = (),
+        *,
+        loopback: bool = False,
     ) -> None:
-        self._networks = Admission(allowed_networks)
-        self._hosts = host_check.KnownHosts(host_names)
+        self._networks = Admission(allowed_networks, loopback=loopback)
+        self._hosts = host_check.KnownHosts(host_names, loopback=loopback)
+        self._loopback = loopback
 
     def address_rejection(self, address: str) -> str | None:
         """Return why a client is rejected, as a sentence for the user, or None. `address`: that of the connection."""
@@ -51,9 +54,12 @@ class AccessPolicy:
         host = headers.get("host", "")
         if host not in self._hosts:
             return t("security.unknown_host", host=host[:80])
-        origin = headers.get("origin")
+        origin, forwarded = headers.get("origin"), headers.get("x-forwarded-host", "")
+        # A proxy passes on any name that leads to it, also one that the network has chosen.
+        if self._loopback and forwarded and forwarded not in self._hosts:
+            return t("security.unknown_host", host=forwarded[:80])
         # Browsers never let a page set X-Forwarded-Host without our consent (CORS): it comes from the user's own proxy.
-        allowed = (host, headers.get("x-forwarded-host", ""))
+        allowed = (host, forwarded)
         if origin and not any(host_check.same_origin(origin, place) for place in allowed if place):
             return t("security.foreign_origin")
         return None

@@ -23,6 +23,7 @@ from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
 from ariacluster.protocol.allowed_networks import is_local, is_this_machine
+from ariacluster.protocol.routes import OUTGOING
 from ariacluster.protocol.validator_headers import validator_of
 from ariacluster_node.ports.network import Probe
 from ariacluster_node.ports.system import Clock
@@ -73,6 +74,8 @@ def headers_of(spec: TaskSpec, first_url: URL, url: URL) -> list[tuple[str, str]
         kept = [(name, value) for name, value in kept if is_public_header(name)]
     named = {name.lower() for name, _ in kept}
     own = {"User-Agent": spec.options.get("user-agent", USER_AGENT), "Referer": _referer(spec, first_url)}
+    if "origin" in named:
+        own[OUTGOING] = "1"
     if "authorization" not in named:
         own["Authorization"] = _authorization(spec, url, trusted=trusted)
     kept += [(name, value) for name, value in own.items() if value and name.lower() not in named]

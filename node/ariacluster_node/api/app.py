@@ -1,7 +1,7 @@
 """Build the node's HTTP application: routes, request checks and error responses."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable
 
 import structlog
 from aiohttp import web
@@ -9,10 +9,9 @@ from aiohttp import web
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.api import cluster, health, history, nodes, openapi, peers, quotas, settings, tasks
 from ariacluster_node.api.http import MAX_BODY, SERVICES, STALE_READ, Services, error_response
-from ariacluster_node.api.security import EMPTY, HEADERS, RequestGuard
+from ariacluster_node.api.security import HEADERS, RequestGuard
 from ariacluster_node.services import replica
 
 log = structlog.get_logger()
@@ -20,19 +19,13 @@ log = structlog.get_logger()
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def make_app(
-    services: Services,
-    *,
-    host_names: Iterable[str] = (),
-    admission: Admission | None = None,
-    trusted_origins: Mapping[str, Callable[[str], bool]] = EMPTY,
-) -> web.Application:
-    """Return the application. The keyword arguments are those of `RequestGuard`."""
-    guard = RequestGuard(host_names, admission, trusted_origins)
+def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Application:
+    """Return the application."""
+    check = (guard or RequestGuard()).check
 
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-        guard.check(request)
+        check(request)
         try:
             return await handler(request)
         finally:

@@ -87,5 +87,5 @@ def take_body(request: web.Request, length: int) -> None:
 
 def release_body(request: web.Request) -> None:
     """Call this when the request has been handled."""
-    if length := request.get(_BODY_BYTES, 0):
+    if length := request.pop(_BODY_BYTES, 0):
         request.app[BODIES].release(client_of(request.remote), length)

@@ -3,15 +3,14 @@
 See also `protocol.host_check`, and `http.parse_body`, which accepts only JSON.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-
 import structlog
 from aiohttp import web
 
-from ariacluster.domain.errors import Forbidden, InvalidInput, UnsupportedMediaType
+from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, UnsupportedMediaType
 from ariacluster.messages import message, to_text
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
 
 log = structlog.get_logger()
 
@@ -25,40 +24,46 @@ HEADERS = {
 }
 """Defaults for all responses; a handler may set its own."""
 
-EMPTY: Mapping[str, Callable[[str], bool]] = {}
-
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 
 
 class RequestGuard:
     """Check each request before its handler runs.
 
-    `names`: see `KnownHosts`. `admission`: networks to accept requests from.
-    `trusted_origins`: paths that pages of other websites may use, each with the check of their origin.
+    `admission`: networks to accept requests from. `rpc_port`: the port that serves only aria2's RPC; 0 for none.
+    `has_rpc_secret`: pages of any website may call the RPC, because each call needs the secret.
     """
 
     def __init__(
         self,
-        names: Iterable[str] = (),
+        hosts: host_check.KnownHosts | None = None,
         admission: Admission | None = None,
-        trusted_origins: Mapping[str, Callable[[str], bool]] = EMPTY,
+        *,
+        rpc_port: int = 0,
+        has_rpc_secret: bool = False,
     ) -> None:
-        self._trusted_origins = trusted_origins
+        self._hosts = hosts or host_check.KnownHosts()
         self._admission = admission or Admission()
-        self._hosts = host_check.KnownHosts(names)
+        self._rpc_port = rpc_port
+        self._has_rpc_secret = has_rpc_secret
 
     def check(self, request: web.Request) -> None:
-        """Raise `Forbidden` or, for a compressed body, `UnsupportedMediaType`."""
+        """Raise `Forbidden`, `NotFound` or, for a compressed body, `UnsupportedMediaType`."""
         if request.remote and (reason := self._admission.refusal(request.remote)):
             if self._admission.should_log():
                 log.warning("request refused", address=request.remote, path=request.path, reason=to_text(reason))
             raise Forbidden(reason)
+        is_rpc = request.path in (JSON_RPC, XML_RPC)
+        # A connection that the client has already closed has no address, and may have come to either port.
+        address = request.get_extra_info("sockname")
+        if self._rpc_port and not is_rpc and (not address or address[1] == self._rpc_port):
+            raise NotFound(message("request.path", path=request.path))
+        if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
+            raise Forbidden("security.outgoing", field=OUTGOING)
         host = self._host(request)
         if origins := request.headers.getall("Origin", []):
-            is_trusted = self._trusted_origins.get(request.path, lambda _: False)
-            if len(origins) > 1 or not (
-                is_trusted(origins[0]) or (host is not None and host_check.same_origin(origins[0], host))
-            ):
+            is_trusted = is_rpc and (self._has_rpc_secret or self._hosts.is_nearby(origins[0]))
+            if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
                 raise Forbidden("security.foreign_origin", field="Origin")
         elif request.method not in SAFE_METHODS and request.headers.get("Sec-Fetch-Site", "none") not in (
             "none",

@@ -10,6 +10,7 @@ from ariacluster.domain.credentials import is_public_header, public_options
 from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit, to_file_name
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
+from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.ports.downloader import Job
 
 CONNECTIONS, SPLIT = 16, 8
@@ -88,6 +89,8 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options = IN_ORDER | options
     headers = [options["header"]] if "header" in options else []
     headers += filter(is_public_header, job.headers) if job.anonymous else job.headers
+    if any(header.partition(":")[0].strip().lower() == "origin" for header in headers):
+        headers.insert(0, f"{OUTGOING}: 1")
     if job.hide_cookies and not any(header.lower().startswith("cookie:") for header in headers):
         headers.append("Cookie: _=1" if job.avoid_empty_header or job.is_retry else "Cookie:")  # replaces aria2's own
     options |= {"gid": job.gid, "dir": str(job.folder), "header": headers}

@@ -3,12 +3,13 @@
 import base64
 import binascii
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
-from ariacluster_node.api.aria2_rpc.methods import Aria2Methods, Call
+from ariacluster_node.api.aria2_rpc.methods import Call
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
+from ariacluster_node.api.aria2_rpc.response import Response, Syntax
 from ariacluster_node.api.http import has_too_many_values
 
 PARSE_ERROR = RpcError("Parse error.", -32700)
@@ -16,48 +17,60 @@ TOO_LARGE = RpcError("The request has too many values. Split it.", -32700)
 INVALID_REQUEST = RpcError("Invalid Request.", -32600)
 INVALID_PARAMS = RpcError("Invalid params.", -32602)
 
+SYNTAX = Syntax(
+    encode=msgspec.json.encode,
+    array=(b"[", b"]"),
+    struct=(b"{", b"}"),
+    member=(b'"%s":', b""),
+    separator=b",",
+    fault=lambda error: {"code": error.code, "message": error.message},
+)
 
-class Answer(NamedTuple):
-    """`status`: HTTP status."""
 
-    body: bytes
-    status: int = 200
-
-
-async def answer(methods: Aria2Methods, text: bytes | str, *, may_change: bool = True) -> Answer:
-    """Answer a request or a batch, whose calls run in order. `may_change`: see `Call`."""
+async def answer(response: Response, text: bytes | str) -> int:
+    """Answer a request or a batch, whose calls run in order. Return the HTTP status."""
     text = text.encode(errors="replace") if isinstance(text, str) else text
     if has_too_many_values(text):
-        return _error(None, TOO_LARGE)
+        return _add_error(response, None, TOO_LARGE)
     try:
         request = msgspec.json.decode(text)
+        if not isinstance(request, dict | list):
+            is_number = isinstance(request, int | float) and not isinstance(request, bool)
+            return _add_error(response, None, PARSE_ERROR if is_number else INVALID_REQUEST)
+        batch = [request] if isinstance(request, dict) else [one for one in request if isinstance(one, dict)]
+        # The response repeats the ids, which can have any length.
+        response.reserve(len(batch), len(msgspec.json.encode([one.get("id") for one in batch])))
     except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return _error(None, PARSE_ERROR)
+        return _add_error(response, None, PARSE_ERROR)
+    except RpcError as error:
+        return _add_error(response, None, error)
     if isinstance(request, dict):
-        return await _answer_one(methods, request, may_change)
-    if isinstance(request, list):
-        answers = [await _answer_one(methods, one, may_change) for one in request if isinstance(one, dict)]
-        return Answer(b"[%s]" % b",".join(one.body for one in answers))
-    is_number = isinstance(request, int | float) and not isinstance(request, bool)
-    return _error(None, PARSE_ERROR if is_number else INVALID_REQUEST)
+        return await _answer_one(response, request)
+    response.body += b"["
+    for place, one in enumerate(batch):
+        response.body += b"," if place else b""
+        await _answer_one(response, one)
+    response.body += b"]"
+    return 200
 
 
-async def _answer_one(methods: Aria2Methods, request: dict[str, Any], may_change: bool) -> Answer:
+async def _answer_one(response: Response, request: dict[str, Any]) -> int:
     request_id, method, parameters = request.get("id"), request.get("method"), request.get("params", [])
     if "id" not in request or not isinstance(method, str):
-        return _error(request_id, INVALID_REQUEST)
+        return _add_error(response, request_id, INVALID_REQUEST)
     if not isinstance(parameters, list):
-        return _error(request_id, INVALID_PARAMS)
+        return _add_error(response, request_id, INVALID_PARAMS)
+    head = b'{"id":%s,"jsonrpc":"2.0","result":' % msgspec.json.encode(request_id)
     try:
-        result = await methods.call(Call(method, parameters, may_change))
+        await response.add_result(Call(method, parameters), (head, b"}"))
     except RpcError as error:
-        return _error(request_id, error)
-    return Answer(msgspec.json.encode({"id": request_id, "jsonrpc": "2.0", "result": result}))
+        return _add_error(response, request_id, error)
+    return 200
 
 
-def _error(request_id: Any, error: RpcError) -> Answer:
-    described = {"code": error.code, "message": error.message}
-    return Answer(msgspec.json.encode({"id": request_id, "jsonrpc": "2.0", "error": described}), error.http_status)
+def _add_error(response: Response, request_id: Any, error: RpcError) -> int:
+    response.body += msgspec.json.encode({"id": request_id, "jsonrpc": "2.0", "error": SYNTAX.fault(error)})
+    return error.http_status
 
 
 def notification(method: str, gid: str) -> str:

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Document, Task
 from ariacluster.domain.torrent import Torrent
 from ariacluster.protocol.resources import LiveResource
-from ariacluster_node.api.aria2_rpc.status import Struct, status_of
+from ariacluster_node.api.aria2_rpc.status import LazyList, Struct, status_of
 from ariacluster_node.api.http import Services
 from ariacluster_node.services.aria2_rpc_lists import TaskLists, is_active
 from ariacluster_node.services.uploads import Documents
@@ -64,17 +64,18 @@ class Details:
         self._asked_at: dict[str, float] = {}
         self._torrents: OrderedDict[str, Torrent] = OrderedDict()
 
-    async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> list[Struct]:
+    async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
         """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
         if any(map(is_active, tasks)):
             await self._heartbeats.refresh()
         torrents = await self._torrents_of(tasks)
         wanted = frozenset(keys)
-        found = []
-        for task in tasks:
+
+        def describe(task: Task) -> Struct:
             torrent = torrents.get(task.spec.document.digest) if task.spec.document else None
-            found.append(status_of(task, self._lists.progress(task), torrent, self.latest(task), wanted))
-        return found
+            return status_of(task, self._lists.progress(task), torrent, self.latest(task), wanted)
+
+        return LazyList(lambda: map(describe, tasks))
 
     async def describe_one(self, task: Task, keys: Sequence[str]) -> Struct:
         """Describe a task with the latest details from its node."""
@@ -92,7 +93,7 @@ class Details:
         tasks = self._lists.active()
         if not keys or not LIVE_KEYS.isdisjoint(keys):
             await self._refresh_all(tasks)
-        found = await self.describe(tasks, keys)
+        found = list(await self.describe(tasks, keys))
         if tasks == self._lists.active():
             if len(self._active) >= MAX_ACTIVE:
                 self._active.clear()

@@ -3,7 +3,6 @@
 import asyncio
 import base64
 import hashlib
-import hmac
 import re
 import secrets
 import time
@@ -40,12 +39,10 @@ from ariacluster_node.api.aria2_rpc.parameters import (
     RpcUnavailable,
     check_parameters,
 )
+from ariacluster_node.api.aria2_rpc.secret import Secret
 from ariacluster_node.api.http import Services
 from ariacluster_node.services.aria2_rpc_lists import MAX_STOPPED, TaskLists, is_active
 from ariacluster_node.services.replica import MAX_IN_FLIGHT
-
-UNAUTHORIZED_DELAY_S = 1.0
-"""Seconds before a wrong secret is answered, so that nobody can try many."""
 
 VERSION = "1.37.0"
 """Reported until a node has reported its aria2."""
@@ -68,6 +65,15 @@ MULTICALL = "system.multicall"
 READING = ("aria2.get", "aria2.tell", "system.")
 """Name prefixes of methods that change nothing."""
 
+CHANGES_ALL = ("PauseAll", "pauseAll", "purgeDownloadResult")
+"""Name suffixes of methods that may change every task."""
+
+CHANGE_ALL_COST = 2_000
+"""Number of calls that such a method counts as, so that a request can have only a few."""
+
+MAX_KEYS, MAX_KEY_CHARS = 100, 32
+"""aria2 has fewer and shorter keys. Lists are cached by their keys."""
+
 
 class Method(NamedTuple):
     """`sync`: the table must include all earlier writes."""
@@ -78,11 +84,17 @@ class Method(NamedTuple):
 
 
 class Call(NamedTuple):
-    """`may_change`: whether methods that change something are allowed."""
-
     name: str
     parameters: Sequence[Any]
-    may_change: bool = True
+
+
+class Caller(NamedTuple):
+    """The sender of a request. `client`: see `quotas.client_of`. `received_at`: monotonic time in seconds. `may_change`:
+    whether methods that change something are allowed."""
+
+    client: str
+    received_at: float
+    may_change: bool
 
 
 class Aria2Methods:
@@ -94,7 +106,8 @@ class Aria2Methods:
         self._lists = lists
         self._details = details
         self._global_options = GlobalOptions(services.replica)
-        self._secret = secret
+        self._secret = Secret(secret)
+        self.has_secret = bool(secret)
         self._synced_at = float("-inf")
         self.methods: dict[str, Method] = {
             "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),
@@ -134,29 +147,25 @@ class Aria2Methods:
             "system.listNotifications": Method(self._list_notifications, sync=False),
         }
 
-    async def call(self, call: Call) -> Any:
-        """Return the result of a method. Raises `RpcError`."""
-        received_at = time.monotonic()
-        if call.name == MULTICALL:
-            [calls] = check_parameters(call.parameters, (URIS,))
-            return [await self._inner_call(inner, call.may_change, received_at) for inner in calls]
-        return await self._call(call, received_at)
+    def cost_of(self, name: str) -> int:
+        """Return the number of calls that a method counts as in the budget of a request."""
+        return CHANGE_ALL_COST if name.endswith(CHANGES_ALL) else 1
 
-    async def _call(self, call: Call, received_at: float) -> Any:
+    async def call(self, call: Call, caller: Caller) -> Any:
+        """Return the result of any method but `MULTICALL`. Raises `RpcError`."""
         name, parameters, token = call.name, call.parameters, ""
         if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
             token, *parameters = parameters
-        if not name.startswith("system.") and not self._is_secret(token.removeprefix(TOKEN)):
-            await asyncio.sleep(UNAUTHORIZED_DELAY_S)
-            raise RpcError("Unauthorized")
+        if not name.startswith("system."):
+            self._secret.check(token.removeprefix(TOKEN), caller.client, time.monotonic())
         method = self.methods.get(name)
         if method is None:
             raise RpcError(f"No such method: {name}")
-        if not call.may_change and not name.startswith(READING):
-            raise RpcError("Web pages may change something with POST or a WebSocket only.")
+        if not caller.may_change and not name.startswith(READING):
+            raise RpcError("This GET request can only read. Use POST or a WebSocket.")
         arguments = check_parameters(parameters, method.parameters)
         try:
-            return await self._run(method, arguments, received_at, is_write=not name.startswith(READING))
+            return await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
         except (Unavailable, UnknownOutcome) as error:
             raise RpcUnavailable(error.detail) from None
         except AriaClusterError as error:
@@ -165,7 +174,7 @@ class Aria2Methods:
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
         """Run a method once the table has all writes that any node had confirmed at `received_at`. Only a read that succeeds
         may do without them: clients forget an unknown GID, for example."""
-        if method.sync and self._synced_at < received_at:  # one confirmation serves all methods of a multicall
+        if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
             if is_write:
                 await self._replica.sync_for_write()
             elif not await self._replica.try_sync():
@@ -174,28 +183,6 @@ class Aria2Methods:
                 await self._replica.sync()
             self._synced_at = received_at
         return await method.run(*arguments)
-
-    async def _inner_call(self, inner: Any, may_change: bool, received_at: float) -> Any:
-        """Return the result in a list, or the error as a struct."""
-        if not isinstance(inner, dict):
-            return _fault(RpcError("system.multicall expected struct."))
-        name, parameters = inner.get("methodName"), inner.get("params")
-        if not isinstance(name, str):
-            return _fault(RpcError("Missing methodName."))
-        if name == MULTICALL:
-            return _fault(RpcError("Recursive system.multicall forbidden."))
-        call = Call(name, parameters if isinstance(parameters, list) else [], may_change)
-        try:
-            return [await self._call(call, received_at)]
-        except RpcError as error:
-            return _fault(error)
-
-    @property
-    def has_secret(self) -> bool:
-        return bool(self._secret)
-
-    def _is_secret(self, text: str) -> bool:
-        return not self._secret or hmac.compare_digest(text.encode(), self._secret.encode())
 
     # -- adding ------------------------------------------------------------------------------------------------
 
@@ -343,37 +330,39 @@ class Aria2Methods:
     async def _tell_status(self, gid: str, keys: list[Any] | None) -> status.Struct:
         return await self._details.describe_one(self._find(gid), _names(keys))
 
-    async def _tell_active(self, keys: list[Any] | None) -> list[status.Struct]:
-        return await self._details.describe_active(_names(keys))
+    async def _tell_active(self, keys: list[Any] | None) -> status.LazyList:
+        active = await self._details.describe_active(_names(keys))
+        return status.LazyList(lambda: active)
 
-    async def _tell_waiting(self, offset: int, count: int, keys: list[Any] | None) -> list[status.Struct]:
+    async def _tell_waiting(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
         return await self._details.describe(await self._lists.waiting(offset, count), _names(keys))
 
-    async def _tell_stopped(self, offset: int, count: int, keys: list[Any] | None) -> list[status.Struct]:
+    async def _tell_stopped(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
         return await self._details.describe(await self._lists.stopped(offset, count), _names(keys))
 
-    async def _get_uris(self, gid: str) -> list[status.Struct]:
+    async def _get_uris(self, gid: str) -> status.LazyList:
         task = self._find(gid)
         if task.state in FINAL:
             raise RpcError(f"No URI data is available for GID#{task.id}")
-        return status.uris_of(task)
+        return status.LazyList(lambda: status.uris_of(task))
 
-    async def _get_files(self, gid: str) -> list[status.Struct]:
-        return list((await self._tell_status(gid, ["files"]))["files"])
+    async def _get_files(self, gid: str) -> status.LazyList:
+        files = (await self._tell_status(gid, ["files"]))["files"]
+        return status.LazyList(lambda: files)
 
-    async def _get_peers(self, gid: str) -> list[status.Struct]:
+    async def _get_peers(self, gid: str) -> status.LazyList:
         task = self._find(gid)
         if task.state in FINAL:
             raise RpcError(f"No peer data is available for GID#{task.id}")
         live = await self._details.refresh(task)
-        return status.peers_of(live) if live else []
+        return status.LazyList(lambda: status.peers_of(live) if live else [])
 
-    async def _get_servers(self, gid: str) -> list[status.Struct]:
+    async def _get_servers(self, gid: str) -> status.LazyList:
         task = self._find(gid)
         if not is_active(task):
             raise RpcError(f"No active download for GID#{task.id}")
         live = await self._details.refresh(task)
-        return status.servers_of(task, live) if live else []
+        return status.LazyList(lambda: status.servers_of(task, live) if live else [])
 
     async def _get_global_stat(self) -> dict[str, str]:
         await self._services.heartbeats.refresh()
@@ -462,8 +451,4 @@ def _with_web_seeds(document: str, urls: list[str]) -> str:
 
 
 def _names(keys: list[Any] | None) -> list[str]:
-    return [key for key in keys or () if isinstance(key, str)]
-
-
-def _fault(error: RpcError) -> dict[str, Any]:
-    return {"code": error.code, "message": error.message}
+    return [key[:MAX_KEY_CHARS] for key in (keys or [])[:MAX_KEYS] if isinstance(key, str)]

@@ -3,13 +3,16 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+MAX_MESSAGE_CHARS = 1_000
+"""Error messages repeat parameters, which can have any length."""
+
 
 class RpcError(Exception):
     """An error with aria2's message. `code`: 1 for errors of methods, otherwise as JSON-RPC 2.0 defines it."""
 
     def __init__(self, message: str, code: int = 1) -> None:
         super().__init__(message)
-        self.message = message
+        self.message = message[:MAX_MESSAGE_CHARS]
         self.code = code
 
     @property

@@ -2,21 +2,19 @@
 
 import asyncio
 import re
-from collections.abc import Callable
-from urllib.parse import urlsplit
+import time
+from functools import partial
 
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.task import MAX_TEXT
-from ariacluster.protocol import allowed_networks, host_check
+from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import quotas
 from ariacluster_node.api.aria2_rpc import json_rpc, xml_rpc
-from ariacluster_node.api.aria2_rpc.methods import Aria2Methods
+from ariacluster_node.api.aria2_rpc.methods import Aria2Methods, Caller
 from ariacluster_node.api.aria2_rpc.notifications import Notifier
+from ariacluster_node.api.aria2_rpc.response import Response, Syntax
 from ariacluster_node.api.http import read_body
-
-JSON_RPC = "/jsonrpc"
-XML_RPC = "/rpc"
 
 MAX_REQUEST_BYTES = MAX_TEXT + 1024 * 1024
 """Size limit of a request: the largest document in base64, and its options."""
@@ -26,9 +24,6 @@ LARGE_BYTES = 64 * 1024
 
 HEARTBEAT_S = 30.0
 CLOSE_TIMEOUT_S = 0.5
-
-EXTENSIONS = frozenset({"chrome-extension", "moz-extension", "safari-web-extension", "ms-browser-extension"})
-"""URL schemes of browser extensions. Web pages cannot pretend to have them."""
 
 METHODS: web.AppKey[Aria2Methods] = web.AppKey("aria2_methods", Aria2Methods)
 NOTIFIER: web.AppKey[Notifier] = web.AppKey("aria2_notifier", Notifier)
@@ -48,30 +43,12 @@ def add_routes(app: web.Application, methods: Aria2Methods, notifier: Notifier) 
     app.on_shutdown.append(close)
 
 
-def trusted_origins(secret: str) -> dict[str, Callable[[str], bool]]:
-    """Return the check of the `Origin` for each path, see `RequestGuard`. With a secret, any page may ask."""
-    return dict.fromkeys((JSON_RPC, XML_RPC), (lambda _: True) if secret else is_trusted_origin)
-
-
-def is_trusted_origin(origin: str) -> bool:
-    """Return whether pages of this origin may use the RPC of an open cluster: browser extensions, and pages from this network,
-    such as an AriaNg on the NAS."""
-    try:
-        parts = urlsplit(origin)
-    except ValueError:
-        return False
-    if parts.scheme in EXTENSIONS:
-        return True
-    name = host_check.strip_port(parts.netloc)
-    return host_check.is_private(name) and (
-        allowed_networks.contains(allowed_networks.PRIVATE, name) or not re.fullmatch(r"[0-9.]+|.*:.*", name)
-    )
-
-
 @routes.post(JSON_RPC)
-async def post(request: web.Request) -> web.Response:
-    answer = await json_rpc.answer(request.app[METHODS], await read_body(request, MAX_REQUEST_BYTES))
-    return _respond(request, answer.body, "application/json-rpc", answer.status)
+async def post(request: web.Request) -> web.StreamResponse:
+    body = await read_body(request, MAX_REQUEST_BYTES)
+    response = _new_response(request, json_rpc.SYNTAX)
+    status = await json_rpc.answer(response, body)
+    return await _send(request, _respond(request, response.body, "application/json-rpc", status))
 
 
 @routes.get(JSON_RPC)
@@ -82,17 +59,19 @@ async def get(request: web.Request) -> web.StreamResponse:
     )
     if socket.can_prepare(request):
         return await _serve_socket(request, socket)
-    methods = request.app[METHODS]
-    # A page of any website can make its visitor's browser send a GET without an Origin.
-    may_change = methods.has_secret or "Origin" in request.headers or not _is_browser(request)
-    answer = await json_rpc.answer(methods, json_rpc.request_of(request.query), may_change=may_change)
+    has_secret = request.app[METHODS].has_secret
+    # Anybody can make a browser or a node send a GET. `RequestGuard` has checked the Origin, and each call needs the secret.
+    response = _new_response(request, json_rpc.SYNTAX, may_change=has_secret or "Origin" in request.headers)
+    status = await json_rpc.answer(response, json_rpc.request_of(request.query))
     callback = request.query.get("jsoncallback", "")
     if not re.fullmatch(r"[\w$.]+", callback):
-        return _respond(request, answer.body, "application/json-rpc", answer.status)
-    response = _respond(request, callback.encode() + b"(" + answer.body + b")", "text/javascript", answer.status)
-    if methods.has_secret:
-        response.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
-    return response
+        return await _send(request, _respond(request, response.body, "application/json-rpc", status))
+    response.body[:0] = callback.encode() + b"("
+    response.body += b")"
+    script = _respond(request, response.body, "text/javascript", status)
+    if has_secret:
+        script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
+    return await _send(request, script)
 
 
 @routes.options(JSON_RPC)
@@ -106,7 +85,7 @@ async def allow(request: web.Request) -> web.Response:
 
 
 @routes.post(XML_RPC)
-async def post_xml(request: web.Request) -> web.Response:
+async def post_xml(request: web.Request) -> web.StreamResponse:
     body = await read_body(request, MAX_REQUEST_BYTES)
     try:
         call = (
@@ -114,14 +93,24 @@ async def post_xml(request: web.Request) -> web.Response:
         )
     except xml_rpc.InvalidXml:
         return web.Response(status=400)
-    return _respond(request, await xml_rpc.answer(request.app[METHODS], call), "text/xml")
+    response = _new_response(request, xml_rpc.SYNTAX)
+    await xml_rpc.answer(response, call)
+    return await _send(request, _respond(request, response.body, "text/xml"))
 
 
-def _is_browser(request: web.Request) -> bool:
-    return request.headers.get("User-Agent", "").startswith("Mozilla/")
+def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
+    caller = Caller(quotas.client_of(request.remote) or request.remote or "", time.monotonic(), may_change)
+    return Response(request.app[METHODS], caller, syntax, partial(quotas.take_body, request))
 
 
-def _respond(request: web.Request, body: bytes, content_type: str, status: int = 200) -> web.Response:
+async def _send(request: web.Request, response: web.Response) -> web.Response:
+    """Send the response before the handler returns, so that it counts against the client's share until it has been read."""
+    await response.prepare(request)
+    await response.write_eof()
+    return response
+
+
+def _respond(request: web.Request, body: bytes | bytearray, content_type: str, status: int = 200) -> web.Response:
     """Return a response that the page which sent the request may read. Its origin has been checked."""
     headers = {"Access-Control-Allow-Origin": "*"} if "Origin" in request.headers else None
     return web.Response(body=body, status=status, content_type=content_type, headers=headers)
@@ -134,11 +123,14 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
 
 
 async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
-    methods = request.app[METHODS]
     with request.app[NOTIFIER].listening(request, socket):
         async for message in socket:
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 break
-            answer = await json_rpc.answer(methods, message.data)
-            await socket.send_str(answer.body.decode())
+            response = _new_response(request, json_rpc.SYNTAX)
+            await json_rpc.answer(response, message.data)
+            await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
+            del response  # or an idle socket would keep its memory
+            quotas.release_body(request)
+            await asyncio.sleep(0)  # messages that have arrived already are read without a pause
     return socket

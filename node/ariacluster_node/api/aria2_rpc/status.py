@@ -1,6 +1,6 @@
 """Tasks as aria2's `tellStatus` describes downloads. Pure: what is not in the table comes as arguments."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from ariacluster.domain.aria2_options import selected_numbers
@@ -35,6 +35,16 @@ STATUSES = {
 
 REMOVED = 31
 """aria2's error code of a download that a user removed."""
+
+
+class LazyList:
+    """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response."""
+
+    def __init__(self, items: Callable[[], Iterable[Struct]]) -> None:
+        self._items = items
+
+    def __iter__(self) -> Iterator[Struct]:
+        return iter(self._items())
 
 
 def status_of(
@@ -72,7 +82,9 @@ def status_of(
         "uploadSpeed": str(live.upload_speed if live and active else 0),
     }
     if not wanted or "files" in wanted:
-        status["files"] = _files(task, total, completed, torrent, live)
+        files = LazyList(lambda: _files(task, total, completed, torrent, live))
+        # Most downloads have one file, and a plain list is encoded faster.
+        status["files"] = files if torrent or live or (result and len(result.files) > 1) else list(files)
     if result is not None:
         status["bitfield"] = _full_bitfield(pieces)
     elif live and live.pieces:
@@ -130,27 +142,29 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     return described
 
 
-def _files(task: Task, total: int, completed: int, torrent: Torrent | None, live: LiveResource | None) -> list[Struct]:
+def _files(
+    task: Task, total: int, completed: int, torrent: Torrent | None, live: LiveResource | None
+) -> Iterable[Struct]:
     result = task.result
     if result is not None and (torrent is None or len(result.files) == result.file_count):
-        return [
+        return (
             _file(number, f"{ROOT}/{file.path}", file.length, file.length, uris_of(task) if number == 1 else [])
             for number, file in enumerate(result.files, 1)
-        ]
+        )
     if live is not None and live.files:
-        return [
+        return (
             _file(number, f"{ROOT}/{file.path}", file.length, file.completed, uris_of(task), file.selected)
             for number, file in enumerate(live.files, 1)
-        ]
+        )
     folder = absolute_folder(task.spec.dir)
     if torrent is not None:
         wanted = selected_numbers(task.spec.options, len(torrent.files))
         below = folder if torrent.single else f"{folder}/{torrent.name}"
-        return [
+        return (
             _file(number, f"{below}/{file.path}", file.length, file.length if result else 0, [], number in wanted)
             for number, file in enumerate(torrent.files, 1)
             if not file.padding
-        ]
+        )
     return [_file(1, _path(task, folder, total), total, completed, uris_of(task))]
 
 
@@ -196,9 +210,9 @@ def servers_of(task: Task, live: LiveResource) -> list[Struct]:
     return [{"index": str(number), "servers": servers} for number in range(1, max(1, len(live.files)) + 1)]
 
 
-def peers_of(live: LiveResource) -> list[Struct]:
+def peers_of(live: LiveResource) -> Iterable[Struct]:
     """Return the answer of `getPeers`. The pieces are known only for seeders, which have all of them."""
-    return [
+    return (
         {
             "amChoking": _flag(peer.choked),
             "bitfield": _full_bitfield(live.piece_count if peer.seeder else 0),
@@ -211,7 +225,7 @@ def peers_of(live: LiveResource) -> list[Struct]:
             "uploadSpeed": str(peer.upload_speed),
         }
         for peer in live.peers
-    ]
+    )
 
 
 def _flag(value: bool) -> str:

@@ -8,25 +8,48 @@ import xmlrpc.client
 from typing import Any
 from xml.parsers import expat
 
-from ariacluster_node.api.aria2_rpc.methods import MULTICALL, Aria2Methods, Call
+from ariacluster_node.api.aria2_rpc.methods import Call
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
+from ariacluster_node.api.aria2_rpc.response import Response, Syntax
 from ariacluster_node.api.http import has_too_many_values
 
 MAX_DEPTH = 64
 """Limit of nested elements. A `system.multicall` with options needs about 20."""
+
+AROUND_RESULT = (
+    b"<?xml version='1.0'?>\n<methodResponse>\n<params>\n<param>\n",
+    b"</param>\n</params>\n</methodResponse>\n",
+)
+
+
+def _encode(value: Any) -> bytes:
+    """Return the element `value`. The library encodes only whole lists of parameters."""
+    text = xmlrpc.client.Marshaller().dumps([value])
+    return text.removeprefix("<params>\n<param>\n").removesuffix("</param>\n</params>\n").encode()
+
+
+SYNTAX = Syntax(
+    encode=_encode,
+    array=(b"<value><array><data>", b"</data></array></value>"),
+    struct=(b"<value><struct>", b"</struct></value>"),
+    member=(b"<member><name>%s</name>", b"</member>"),
+    separator=b"",
+    fault=lambda error: {"faultCode": error.code, "faultString": error.message},
+)
 
 
 class InvalidXml(Exception):
     """The body is not an XML-RPC call."""
 
 
-async def answer(methods: Aria2Methods, call: Call) -> bytes:
-    """Return the response to a call."""
+async def answer(response: Response, call: Call) -> None:
+    """Write the response to a call."""
     try:
-        result = await methods.call(call)
+        response.reserve(1)
+        await response.add_result(call, AROUND_RESULT)
     except RpcError as error:
-        return _encode(xmlrpc.client.Fault(error.code, error.message))
-    return _encode((_with_faults(result) if call.name == MULTICALL else result,))
+        fault = xmlrpc.client.Fault(error.code, error.message)
+        response.body += xmlrpc.client.dumps(fault, methodresponse=True).encode()
 
 
 def parse_call(body: bytes) -> Call:
@@ -80,14 +103,3 @@ def _as_json(value: Any) -> Any:
         case bool() | int() | float() | str() | None:
             return value
     return str(value)
-
-
-def _with_faults(results: list[Any]) -> list[Any]:
-    return [
-        {"faultCode": result["code"], "faultString": result["message"]} if isinstance(result, dict) else result
-        for result in results
-    ]
-
-
-def _encode(value: Any) -> bytes:
-    return xmlrpc.client.dumps(value, methodresponse=True).encode()

@@ -1,0 +1,157 @@
+"""Run the calls of one HTTP request or WebSocket message, and write their results within one budget of calls and bytes."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ariacluster.domain.errors import Overloaded
+from ariacluster_node.api.aria2_rpc.methods import MULTICALL, Aria2Methods, Call, Caller
+from ariacluster_node.api.aria2_rpc.parameters import URIS, RpcError, check_parameters
+from ariacluster_node.api.aria2_rpc.status import LazyList
+
+MAX_CALLS = 10_000
+"""Calls of one request, over all its batches and multicalls: as many as a batch of the REST API has tasks."""
+
+MAX_BYTES = 16 * 1024 * 1024
+"""Size limit of a response."""
+
+RESERVED_BYTES = 320
+"""Part of the budget that is set aside for each call, so that there is room for its error."""
+
+MIN_ITEM_BYTES = 128
+"""An item of a list counts at least this much. It takes time to describe a task, even if the client asks for no key of it."""
+
+TURN_S = 0.005
+"""Time after which a response lets the event loop do other work."""
+
+TOO_MANY_CALLS = "The request has too many calls. Split it."
+TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
+
+
+class Syntax(NamedTuple):
+    """The encoding of JSON-RPC or XML-RPC. The pairs are the text before and after the content; `member` has `%s` for the name.
+    `fault`: returns an error as an item of a multicall's result."""
+
+    encode: Callable[[Any], bytes]
+    array: tuple[bytes, bytes]
+    struct: tuple[bytes, bytes]
+    member: tuple[bytes, bytes]
+    separator: bytes
+    fault: Callable[[RpcError], dict[str, Any]]
+
+
+class Response:
+    """The response to one request. Once the budget is used up, the remaining calls are not run and get an error.
+
+    `take_memory`: counts bytes against the client's share of all requests in progress; raises `Overloaded`.
+    """
+
+    def __init__(
+        self, methods: Aria2Methods, caller: Caller, syntax: Syntax, take_memory: Callable[[int], None]
+    ) -> None:
+        self.body = bytearray()
+        self._methods = methods
+        self._caller = caller
+        self._syntax = syntax
+        self._take_memory = take_memory
+        self._taken = 0
+        self._calls = 0
+        self._reserved = 0
+        """Bytes that count in addition to the body."""
+        self._refusal = ""
+        self._turn_began = time.monotonic()
+
+    def reserve(self, calls: int, extra_bytes: int = 0) -> None:
+        """Set aside room for calls before any of them runs. Raises `RpcError`."""
+        self._count_calls(calls)
+        self._reserved += calls * RESERVED_BYTES + extra_bytes
+        self._check_budget()
+
+    async def add_result(self, call: Call, around: tuple[bytes, bytes]) -> None:
+        """Run a call and write its result between the two texts. Raises `RpcError`, and has then written nothing."""
+        start = len(self.body)
+        try:
+            await self._pause()
+            self._check_budget()
+            self.body += around[0]
+            if call.name == MULTICALL:
+                await self._add_multicall(call)
+            else:
+                self._count_calls(self._methods.cost_of(call.name) - 1)
+                await self._add_value(await self._methods.call(call, self._caller))
+            self.body += around[1]
+        except RpcError:
+            del self.body[start:]
+            raise
+
+    async def _add_multicall(self, call: Call) -> None:
+        """Write each result in a list, or the error as a struct."""
+        [calls] = check_parameters(call.parameters, (URIS,))
+        self.reserve(len(calls))
+        syntax = self._syntax
+        self.body += syntax.array[0]
+        for place, inner in enumerate(calls):
+            self.body += syntax.separator if place else b""
+            try:
+                await self.add_result(_inner_call(inner), syntax.array)
+            except RpcError as error:
+                self.body += syntax.encode(syntax.fault(error))
+        self.body += syntax.array[1]
+
+    async def _add_value(self, value: Any) -> None:
+        syntax = self._syntax
+        if isinstance(value, LazyList):
+            self.body += syntax.array[0]
+            for place, item in enumerate(value):
+                self.body += syntax.separator if place else b""
+                start = len(self.body)
+                await self._add_value(item)
+                self._reserved += max(0, MIN_ITEM_BYTES - (len(self.body) - start))
+                await self._pause()
+            self.body += syntax.array[1]
+        elif isinstance(value, dict) and LazyList in map(type, value.values()):
+            self.body += syntax.struct[0]
+            for place, (name, member) in enumerate(value.items()):
+                self.body += (syntax.separator if place else b"") + syntax.member[0] % name.encode()
+                await self._add_value(member)
+                self.body += syntax.member[1]
+            self.body += syntax.struct[1]
+        else:
+            self.body += syntax.encode(value)
+        # Methods that change something return a few bytes and no struct. Their client must learn that they succeeded.
+        if isinstance(value, dict):
+            self._check_budget()
+
+    def _count_calls(self, calls: int) -> None:
+        if self._calls + calls > MAX_CALLS:
+            raise RpcError(TOO_MANY_CALLS)
+        self._calls += calls
+
+    def _check_budget(self) -> None:
+        if len(self.body) + self._reserved > MAX_BYTES:
+            self._refusal = TOO_LARGE
+        if not self._refusal and (more := len(self.body) - self._taken) > 0:
+            self._taken += more
+            try:
+                self._take_memory(more)
+            except Overloaded as error:
+                self._refusal = error.detail
+        if self._refusal:
+            raise RpcError(self._refusal)
+
+    async def _pause(self) -> None:
+        if time.monotonic() - self._turn_began > TURN_S:
+            await asyncio.sleep(0)
+            self._turn_began = time.monotonic()
+
+
+def _inner_call(inner: Any) -> Call:
+    if not isinstance(inner, dict):
+        raise RpcError("system.multicall expected struct.")
+    name, parameters = inner.get("methodName"), inner.get("params")
+    if not isinstance(name, str):
+        raise RpcError("Missing methodName.")
+    if name == MULTICALL:
+        raise RpcError("Recursive system.multicall forbidden.")
+    return Call(name, parameters if isinstance(parameters, list) else [])
