@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain import state_merge
+from ariacluster.domain import deadlines, state_merge
 from ariacluster.domain.commands import (
     Drain,
     ImportCluster,
@@ -28,6 +28,7 @@ from ariacluster.domain.commands import (
     Refusal,
     Register,
     ReleaseVote,
+    RewindDeadlines,
     SetNodeLimits,
     Undrain,
     Unregister,
@@ -178,6 +179,7 @@ def _import_task(state: StateStore, command: ImportTask, _at: int) -> Outcome:
         return Refusal("task_removed", message("refused.import_removed", id=command.row.id))
     if not state_merge.has_valid_counters(command.row):
         return Refusal("invalid_input", message("refused.counters", id=command.row.id))
+    state.latest_at = max(state.latest_at, command.row.updated_at)  # the other cluster had its own time
     known = state.tasks.get(command.row.id)
     if known is None:
         state.put(msgspec.structs.replace(command.row, seq=state.next_seq))
@@ -219,6 +221,7 @@ HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
     SetNodeLimits: _set_node_limits,
     RecordLeader: _record_leader,
     RecordIncident: _record_incident,
+    RewindDeadlines: deadlines.rewind,
     UpdateSettings: _update_settings,
     RecordUsage: _record_usage,
     MarkNotified: _mark_notified,

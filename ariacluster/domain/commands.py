@@ -420,6 +420,13 @@ class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
     age_ms: int = 0
 
 
+class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
+    """Correct the deadlines that were set at a later time than that of this proposal; see `deadlines`.
+    `longest_delay_ms`: of the cluster's own retries."""
+
+    longest_delay_ms: int
+
+
 class ReleaseVote(msgspec.Struct, frozen=True, tag="release_vote"):
     """The node is shutting down and gives up its vote until it registers again."""
 
@@ -470,6 +477,7 @@ Command = (
     | RecordUsage
     | RecordIncident
     | MarkNotified
+    | RewindDeadlines
 )
 
 COMMAND_VERSION = 1

@@ -95,7 +95,7 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     `problem`: why the node takes no tasks, as a sentence, or empty. `evacuate`: running downloads should move to other
     nodes because the disk is almost full or a fault persists. `peak_speed`: highest recent speed (bytes/s).
     `completion_rate`: recently completed tasks per second. `stopping`: the node is shutting down, this is its last
-    report. `clock`: its machine's time (ms since the epoch).
+    report. `clock`: its machine's time (ms since the epoch). `agreed_time`: the cluster's, 0 if it doesn't know it yet.
     """
 
     node: str
@@ -116,6 +116,7 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     clock: int = 0
     spares: dict[str, int] = {}
     """Bytes that the node has of tasks that started over elsewhere; see `Task.spare_nodes`."""
+    agreed_time: int = 0
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

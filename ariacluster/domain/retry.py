@@ -158,6 +158,11 @@ def backoff(failed_attempts: int, jitter: float, settings: ClusterSettings = DEF
     return int(delay * (0.5 + factor))
 
 
+def longest_backoff(settings: ClusterSettings) -> int:
+    """Return the longest delay in ms, unless a server asks for more."""
+    return max(MIN_DELAY_MS, _to_ms(settings.max_retry_delay) * 3 // 2)
+
+
 def _to_ms(seconds: float) -> int:
     """Return the milliseconds, limited because the value comes from the log and may even be NaN."""
     return round(seconds * 1000) if 0 <= seconds <= MAX_RETRY_AFTER_MS / 1000 else MAX_RETRY_AFTER_MS

@@ -54,6 +54,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     absences: dict[str, dict[str, Absence]] = {}
     notified: dict[str, int] = {}
     days: int = 0
+    latest_at: int = 0
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -99,6 +100,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     absences: dict[str, dict[str, Absence]]
     notified: dict[str, int]
     usage: dict[str, DayUsage]
+    latest_at: int
 
 
 class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -136,6 +138,7 @@ def take(table: ClusterState) -> Snapshot:
         absences=table.absences.copy(),
         notified=table.notified,
         usage=table.usage,
+        latest_at=table.latest_at,
     )
 
 
@@ -160,6 +163,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         absences=snapshot.absences,
         notified=snapshot.notified,
         days=len(snapshot.usage),
+        latest_at=snapshot.latest_at,
     )
     # Rows enter the table in the order of their seq and change in place, so the dict has that order by itself.
     for rows in _batches(snapshot.tasks.values()):
@@ -190,6 +194,7 @@ def restore(written: Iterable[Part]) -> ClusterState:
     table.settings = head.settings
     table.origins = dict(head.origins)
     table.latest_submit_at = head.latest_submit_at
+    table.latest_at = head.latest_at
     table.term = head.term
     table.history.seq = head.last_event
     table.successor = head.successor

@@ -44,7 +44,7 @@ INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 
 VALUES = (
     "members", "settings", "origins", "absences", "next_seq", "latest_submit_at", "merged_clusters", "successor",
-    "term", "history", "usage", "notified", "_members_changed"
+    "term", "history", "usage", "notified", "latest_at", "_members_changed"
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
@@ -81,6 +81,8 @@ class StateStore:
         self.next_seq = 1
         self.latest_submit_at = 0
         """Latest submission time (ms), so that queue positions don't go backwards when clocks of nodes differ a little."""
+        self.latest_at = 0
+        """Latest time (ms) of any proposal, see `deadlines`."""
         self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
         self.removed_ids: dict[str, str] = {}
         """Removed tasks. The value is the node that still has to delete the task's files, or empty."""

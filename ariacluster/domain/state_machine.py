@@ -77,6 +77,7 @@ class ClusterState(StateStore):
         if self.successor is not None:
             return Refusal("moved", "cluster.merging")
         before = self.mark()
+        self.latest_at = max(self.latest_at, at)
         try:
             outcome = HANDLERS[type(command)](self, command, at)
             if len(self._changes) > before.changes and (note := note_of(command, *self._changes[-1])):

@@ -234,6 +234,7 @@ class Node:
                 ),
                 aria2c=settings.aria2c_path,
                 egress=self._egress,
+                clock=self._clock,
             )
         await self._downloader.start()
         self._cleanup.push_async_callback(self._downloader.stop)
@@ -277,6 +278,7 @@ class Node:
         """Create the services that find, join and lead a cluster."""
         settings, clock = self._settings, self._clock
         self._replica = Replica(self._node_id, clock)
+        self._replica.knows_time.clear()
         logs.name_nodes(lambda node: self._replica.table.name_of(node))
         self._node_status = NodeStatusTable(self._replica, clock)
         self._credentials = CredentialStore(SivCipher(), lambda: self._peer_client.key)

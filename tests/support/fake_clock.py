@@ -2,7 +2,7 @@
 
 
 class FakeClock:
-    """Implement `Clock`. Time passes only in `advance`; `jump` changes only the wall clock."""
+    """Implement `MachineClock`. Time passes only in `advance`; `jump` changes only the wall clock."""
 
     def __init__(self) -> None:
         self._now_ms = 1_700_000_000_000
@@ -13,6 +13,9 @@ class FakeClock:
 
     def monotonic(self) -> float:
         return self._monotonic_s
+
+    def boot_time(self) -> int:
+        return round(self._monotonic_s * 1000)
 
     def advance(self, seconds: float) -> None:
         self._monotonic_s += seconds

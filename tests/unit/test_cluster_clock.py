@@ -1,9 +1,11 @@
+import msgspec
 import pytest
 
-from ariacluster.domain.commands import Assign, Fail, Register, Start, Submit
+from ariacluster.domain import deadlines
+from ariacluster.domain.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
 from ariacluster.domain.member import StatusReport
 from ariacluster.domain.task import FailureKind
-from ariacluster_node.services.cluster_clock import ClusterClock
+from ariacluster_node.services.cluster_clock import CONFIRMATION_S, ClusterClock
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 
@@ -75,7 +77,52 @@ async def test_wrong_clock_of_one_node_delays_nobody() -> None:
     assert await wrong.replica.propose([busy]) == [None]
     await site.settled()
     table = right[0].replica.table
-    deadlines = [table.tasks["t"].not_before, *(hold.until for hold in table.origins.values())]
-    assert all(0 < deadline - site.clock.now() < 60_000 for deadline in deadlines)
+    due = [table.tasks["t"].not_before, *(hold.until for hold in table.origins.values())]
+    assert all(0 < deadline - site.clock.now() < 60_000 for deadline in due)
     for node in site.nodes.values():
         assert 'cluster.clock_ahead {"node":"w","time":"60 min"}' in node.overviews.status().problem_codes
+
+
+@pytest.mark.parametrize("leader", ["0", "1"])
+@pytest.mark.parametrize("others", [(0,), (0, 0)])
+def test_new_time_needs_most_clocks(others: tuple[int, ...], leader: str) -> None:
+    machine, made = clock(*others)
+    members, before = [str(number) for number in range(len(others) + 1)], made.now()
+    machine.jump(3600)
+    machine.advance(5)
+    made.correct(members, leader)
+    assert (made.now(), made.is_confirmed) == (before + 5_000, False)
+    made.compare("1", machine.now())
+    made.correct(members, leader)
+    assert made.now() == before + 5_000
+    machine.advance(CONFIRMATION_S)
+    made.correct(members, leader)
+    assert made.now() == machine.now()
+
+
+def test_starting_leader_takes_the_agreed_time() -> None:
+    machine = FakeClock()
+    made = ClusterClock(machine)
+    made.correct("01", "0")
+    assert not made.is_agreed
+    made.compare("1", machine.now() - HOUR_MS, machine.now() - HOUR_MS)
+    made.correct("01", "0")
+    assert made.now() == machine.now() - HOUR_MS
+
+
+@pytest.mark.parametrize("retry_after", [0, 2 * HOUR_MS])
+async def test_deadlines_from_the_future_are_corrected(retry_after: int) -> None:
+    site = FakeSite()
+    [node] = await site.up("a")
+    now, table, me = site.clock.now(), node.replica.table, node.me.id
+    scheduled = msgspec.structs.replace(SPEC, not_before=now + 5 * HOUR_MS)
+    busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5, retry_after)
+    commands = (Submit("s", scheduled), Submit("t", SPEC), Assign("t", 1, me, ""), busy, Drain(me, now + HOUR_MS + 9))
+    assert deadlines.check(table, now) is None
+    table.apply(Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
+    rewind = deadlines.check(table, now)
+    assert rewind is not None
+    await site.commit(rewind)
+    assert {table.tasks["t"].not_before, *(hold.until for hold in table.origins.values())} == {now + retry_after}
+    assert (table.tasks["s"].not_before, table.members[me].drain_until) == (scheduled.not_before, now + 9)
+    assert deadlines.check(table, now) is None

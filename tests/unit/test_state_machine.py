@@ -44,6 +44,7 @@ from ariacluster.domain.commands import (
     Resume,
     Retry,
     RevokeLinks,
+    RewindDeadlines,
     SetFileInfo,
     SetNodeLimits,
     SetQueuePosition,
@@ -377,6 +378,7 @@ EVERY = [
     ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
+    RewindDeadlines(0),
 ]  # fmt: skip
 
 

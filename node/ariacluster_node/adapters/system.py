@@ -12,15 +12,20 @@ import psutil
 
 from ariacluster_node.ports.system import SystemStats
 
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # on macOS, the latter counts suspension
+
 
 class SystemClock:
-    """Implement `Clock`."""
+    """Implement `MachineClock`."""
 
     def now(self) -> int:
         return time.time_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return time.monotonic()
+
+    def boot_time(self) -> int:
+        return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000_000
 
 
 # Any remote address works (these are from RFC 5737 and RFC 3849): connecting a UDP socket only looks up the route.

@@ -43,7 +43,7 @@ async def readyz(request: web.Request) -> web.Response:
         raise NotReady("cluster.searching")
     if status.leader is None and "no_leader" not in request.query:
         raise NoLeader("cluster.electing")
-    if not status.ready:
+    if not (status.ready and services.replica.knows_time.is_set()):
         raise NotReady("cluster.catching_up")
     if status.leader is not None and services.local_node.is_joining:
         raise NotReady("cluster.joining")

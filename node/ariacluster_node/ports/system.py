@@ -15,6 +15,13 @@ class Clock(Protocol):
         """Return seconds since an arbitrary moment. Never goes back."""
 
 
+class MachineClock(Clock, Protocol):
+    """The clocks of this machine. Only `ClusterClock` reads them."""
+
+    def boot_time(self) -> int:
+        """Return milliseconds since an arbitrary moment, including the time in suspension. Never jumps."""
+
+
 class SecretCipher(Protocol):
     """Encryption with a shared key of any length. Quick."""
 

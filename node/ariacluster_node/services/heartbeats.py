@@ -35,7 +35,10 @@ CLOCK_INTERVAL_S = 60.0
 """Maximum seconds between comparisons of this machine's clock with those of the other nodes."""
 
 DOUBTED_CLOCK_INTERVAL_S = 0.5
-"""The same if it was just set, or seems wrong: a node that joins may change the median."""
+"""The same while a clock seems wrong: the others may be set to the same time."""
+
+FIRST_COMPARISON_S = 3.0
+"""Seconds that a starting node waits for the time of the others, before it uses its own."""
 
 REFRESH_TIMEOUT_S = 2.0
 """Seconds that `refresh` waits for the leader."""
@@ -181,6 +184,7 @@ class Heartbeats:
 
     def _on_change(self) -> None:
         self._check_lead()
+        self._check_clock()
         self._wake()
         self._due()
         self._changed()
@@ -195,19 +199,29 @@ class Heartbeats:
     async def _observe(self) -> None:
         while True:
             self._check_lead()
-            leader = self._local_node.leader()
-            self._clock.correct(self._replica.table.members, leader.id if leader else None)
+            self._check_clock()
             self._report = await self._own_report()
             self._node_status.update(self._report)
             self._worker.speed_limit = self._speed_shares.update()
             self._due()
             await self._wake.wait(until_next(REPORT_PERIOD))
 
+    def _check_clock(self) -> None:
+        replica, status = self._replica, self._replica.status
+        if status is None or not status.ready:
+            return  # with a table that is still empty, this node would seem to be alone
+        present = {one.id for one in replica.table.members.values() if not (one.lost_since or one.vote_released)}
+        self._clock.correct(present | {status.me, status.leader or status.me}, status.leader)
+        if self._clock.is_agreed:
+            replica.knows_time.set()
+        elif not replica.knows_time.is_set():
+            asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
+
     async def _own_report(self) -> StatusReport:
         stats = await self._machine.stats()
         totals = self._downloader.totals()
         now = self._clock.monotonic()
-        return StatusReport(
+        report = StatusReport(
             node=self._replica.node_id,
             download_speed=totals.download_speed,
             upload_speed=totals.upload_speed,
@@ -223,8 +237,12 @@ class Heartbeats:
             completion_rate=self._worker.completion_rate,
             tasks=self._worker.progress(),
             spares=self._worker.spares,
-            clock=self._clock.machine_now(),
         )
+        return self._with_time(report)
+
+    def _with_time(self, report: StatusReport) -> StatusReport:
+        agreed_time = self._clock.now() if self._clock.is_agreed else 0
+        return msgspec.structs.replace(report, clock=self._clock.machine_now(), agreed_time=agreed_time)
 
     # -- to the leader --------------------------------------------------------------------------------------------
 
@@ -271,7 +289,7 @@ class Heartbeats:
             watching = (self._node_status.is_watched or needs_clocks) and answered.is_set()
             if watching:
                 answered.clear()
-            await stream.send(ReportFrame(self._report or await self._own_report(), watching))
+            await stream.send(ReportFrame(self._with_time(self._report or await self._own_report()), watching))
             await self._due.wait(2 * REPORT_PERIOD)  # repeat the last report if a hanging disk delays the next
 
     async def report_stop(self) -> None:
@@ -282,12 +300,13 @@ class Heartbeats:
             return
         with contextlib.suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(STOP_TIMEOUT_S), self._peers.report_stream(leader.api_address) as stream:
-                await stream.send(ReportFrame(msgspec.structs.replace(self._report, stopping=True)))
+                await stream.send(ReportFrame(msgspec.structs.replace(self._with_time(self._report), stopping=True)))
 
     async def _listen(self, stream: ReportStream, answered: asyncio.Event) -> None:
         while True:
             overview = await stream.receive()
             self._node_status.update_all(overview)
+            self._check_clock()
             self._speed_shares.receive(overview.speed_share)
             answered.set()
             await self._mark_refreshed()

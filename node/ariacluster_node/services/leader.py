@@ -4,7 +4,7 @@ import asyncio
 
 import structlog
 
-from ariacluster.domain import lost_members, scheduler, voter_selection
+from ariacluster.domain import deadlines, lost_members, scheduler, voter_selection
 from ariacluster.domain.commands import (
     Assign,
     Command,
@@ -63,6 +63,7 @@ class TaskScheduler:
 
     async def run(self) -> None:
         """Run until cancelled."""
+        await self._replica.knows_time.wait()
         while True:
             await self._wake.wait(self._pause(), at_least=MIN_PAUSE_S)
             self._node_status.set_leading(self._replica.is_active_leader)
@@ -83,7 +84,11 @@ class TaskScheduler:
     def _decide(self) -> list[Command]:
         table = self._replica.table
         node_timeout = self._node_timeout if table.settings.node_timeout is None else table.settings.node_timeout
-        return scheduler.decide(table, self._node_status.views(), self._clock.now(), node_timeout=node_timeout)
+        now = self._clock.now()
+        if rewind := deadlines.check(table, now):
+            log.warning("time went back, correcting deadlines", seconds=(table.latest_at - now) // 1000)
+            return [rewind]
+        return scheduler.decide(table, self._node_status.views(), now, node_timeout=node_timeout)
 
     async def _propose(self, commands: list[Command]) -> None:
         """Commit the decisions. The next ones are made only after that, so no task is assigned twice."""

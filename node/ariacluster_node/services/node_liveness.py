@@ -50,7 +50,8 @@ class NodeStatusTable:
 
     def _compare_clock(self, report: StatusReport, age: float) -> None:
         if report.clock and report.node != self._replica.node_id:
-            self._clock.compare(report.node, report.clock + round(age * 1000))
+            age_ms = round(age * 1000)
+            self._clock.compare(report.node, report.clock + age_ms, report.agreed_time and report.agreed_time + age_ms)
 
     def reports(self) -> dict[str, tuple[StatusReport, float]]:
         """Return every member's last report and the time it was received (monotonic, s)."""

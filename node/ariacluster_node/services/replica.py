@@ -91,6 +91,10 @@ class Replica:
         self.import_done = True
         """Whether the table contains the state that this node brings from its previous cluster. Until then, a task missing
         from the table may still exist."""
+        self.knows_time = asyncio.Event()
+        """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
+        time becomes part of deadlines."""
+        self.knows_time.set()
 
     # -- StateMachine ---------------------------------------------------------------------------------------------
 
@@ -202,7 +206,8 @@ class Replica:
     def stale(self) -> bool:
         """Whether this copy may be outdated: there is no leader, or this node hasn't caught up."""
         status = self.status
-        return status is None or status.leader is None or not status.ready or not self.import_done
+        is_caught_up = self.ready and self.import_done and self.knows_time.is_set()
+        return status is None or status.leader is None or not is_caught_up
 
     async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
         """Return once the table includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
@@ -232,6 +237,20 @@ class Replica:
         write itself."""
         if not self.import_done:
             raise NotReady("cluster.not_current")
+        await self._catch_up(timeout)
+        await self._wait_for_time(timeout)
+
+    async def _wait_for_time(self, timeout: float) -> None:
+        if self.knows_time.is_set():
+            return
+        await self._catch_up(timeout)  # the leader passes the time on, so without one, fail as a proposal would
+        try:
+            async with asyncio.timeout(timeout):
+                await self.knows_time.wait()
+        except TimeoutError:
+            raise NotReady("cluster.not_current") from None
+
+    async def _catch_up(self, timeout: float) -> None:
         deadline = self._clock.monotonic() + timeout
         while (left := deadline - self._clock.monotonic()) > 0:
             try:
@@ -249,6 +268,7 @@ class Replica:
         unknown or only a part was, `InvalidInput` if a command is too large, and `UnsupportedCommand` if a member doesn't
         support it.
         """
+        await self._wait_for_time(timeout)
         self._check_supported(commands)
         outcomes: list[Outcome] = []
         now = self._clock.now()
@@ -266,6 +286,7 @@ class Replica:
     ) -> list[Outcome]:
         """Like `propose`, with up to `at_once` log entries in flight, for thousands of commands. The order may change if the
         leader is lost meanwhile."""
+        await self._wait_for_time(timeout)
         self._check_supported(commands)
         parts = self._parts(tuple(commands))
         taken: dict[int, tuple[Outcome, ...]] = {}

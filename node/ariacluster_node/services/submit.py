@@ -226,8 +226,9 @@ class Submissions:
     def _spec(self, create: TaskCreate) -> TaskSpec:
         """Validate a request and encrypt its secrets."""
         options: dict[str, Any] = {name: getattr(create, name) for name in OPTIONS}
-        options["not_before"] = self._to_ms(create.not_before)
-        spec = task_validation.validate_task(urls=urls_of(create), now=self._clock.now(), **options)
+        options["not_before"] = _to_ms(create.not_before)
+        now = self._clock.now() if self._replica.knows_time.is_set() else 0
+        spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
         return self._secrets.encrypt(spec)
 
     def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
@@ -238,9 +239,11 @@ class Submissions:
             if (value := getattr(patch, name)) is not UNSET:
                 options[name] = _merged(options[name], value) if isinstance(value, dict) else value
         if patch.not_before is not UNSET:
-            options["not_before"] = self._to_ms(patch.not_before)
+            options["not_before"] = _to_ms(patch.not_before)
         spec = task_validation.validate_task(
-            urls=[PLACEHOLDER] if old.document else [COPY_PLACEHOLDER] if old.copy_of else old.urls, **options
+            urls=[PLACEHOLDER] if old.document else [COPY_PLACEHOLDER] if old.copy_of else old.urls,
+            now=self._clock.now(),
+            **options,
         )
         if old.document is not None and spec.out is not None:
             raise InvalidInput("input.own_names", field="out")
@@ -262,15 +265,6 @@ class Submissions:
             return await self._documents.size_of(new.document, new.options)
         return 0 if any(map(task_validation.is_document, new.urls)) else None
 
-    def _to_ms(self, when: datetime | None) -> int:
-        """Return a time in ms since the epoch; 0 if there is none."""
-        if when is None:
-            return 0
-        ms = round(when.timestamp() * 1000)
-        if ms > self._clock.now() + task_validation.MAX_AHEAD_MS:
-            raise InvalidInput("input.distant_time", field="not_before")
-        return max(0, ms)
-
     async def _catch_up(self) -> None:
         """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during
         an import not even the log has all settings and members."""
@@ -290,6 +284,11 @@ def _request_hash(create: TaskCreate, key: str) -> int:
     """Return a hash of the request. It includes the key, which isn't stored, so that it doesn't help to guess passwords."""
     request = msgspec.json.encode((key, create), order="deterministic")
     return int.from_bytes(hashlib.blake2b(request, digest_size=7).digest())
+
+
+def _to_ms(when: datetime | None) -> int:
+    """Return a time in ms since the epoch; 0 if there is none."""
+    return 0 if when is None else max(0, round(when.timestamp() * 1000))
 
 
 def _ids(count: int) -> list[str]:

@@ -28,6 +28,7 @@ from ariacluster_node.adapters.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.adapters.aria2.status import KEYS, Entry, detail_of, entries, families, fold
 from ariacluster_node.adapters.aria2.supervisor import Aria2Supervisor, SupervisorTimings
 from ariacluster_node.ports.downloader import Aria2Limits, Aria2Totals, Detail, Job
+from ariacluster_node.ports.system import Clock
 
 _MANY = 1_000_000
 """A count that makes aria2 list all downloads."""
@@ -63,12 +64,14 @@ class Aria2Downloader:
         flags: Aria2Flags | None = None,
         aria2c: Path | None = None,
         timings: SupervisorTimings | None = None,
+        clock: Clock | None = None,
     ) -> None:
         self.version = ""
         self.crash_count = self.exit_count = 0
         self._data = data.absolute()
         self._flags = flags or Aria2Flags()
         self._configured = aria2c
+        self._clock = clock
         self._egress = egress
         self._program: Program | None = None
         self._totals = Aria2Totals()
@@ -383,6 +386,7 @@ class Aria2Downloader:
         self.version = aria2.version
         self._needed_at = time.monotonic()
         self._responses = aria2.responses
+        self._responses.clock = self._clock
         aria2.rpc.on_event = lambda method, gid: self._notify()
         self._notify()
 

@@ -17,6 +17,7 @@ from ariacluster.domain import error_pages, http_validators
 from ariacluster.domain.pasted_links import clean_link
 from ariacluster.domain.url_parser import decoded, split
 from ariacluster.protocol.validator_headers import retry_after_of, validator_of
+from ariacluster_node.ports.system import Clock
 
 MAX_LINE_BYTES = 64 * 1024
 MAX_HEADERS = 200
@@ -85,6 +86,8 @@ class ResponseLog:
     """
 
     def __init__(self) -> None:
+        self.clock: Clock | None = None
+        """For responses without a Date. None: the time of this machine."""
         self._cookie_sites: dict[str, None] = {}
         """Sites that have set a cookie. aria2 keeps the cookies of all downloads together."""
         self._found: dict[str, Response] = {}
@@ -204,7 +207,7 @@ class ResponseLog:
             response.media_type = fields.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
             response.encoding = fields.get(b"content-encoding", b"").lower().removeprefix(b"identity")
             known = {name: fields.get(name.lower().encode(), b"").decode("latin-1") for name in _TEXT_HEADERS}
-            now = round(time.time() * 1000)
+            now = self.clock.now() if self.clock else round(time.time() * 1000)
             response.is_success = status.startswith("2")
             response.validator = validator_of(known, now) if response.is_success else ""
             response.etag = known["ETag"].removeprefix("W/").strip('"')
