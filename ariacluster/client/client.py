@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from ariacluster.client.transport import Stream, Transport
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.member import host_port
+from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import (
@@ -390,5 +390,6 @@ def _idempotency_header(key: str | None) -> dict[str, str]:
 
 def node_urls(url: str, nodes: Iterable[NodeResource]) -> list[str]:
     """Return `url`, then those of the other online nodes as fallbacks."""
-    others = [f"http://{host_port(node.address, node.port)}" for node in nodes if node.status != "offline"]
+    addresses = (host_port(node.address, node.port) for node in nodes if node.status != "offline")
+    others = [f"http://{address}" for address in addresses if is_address(address)]
     return list(dict.fromkeys([url, *others]))

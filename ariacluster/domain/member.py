@@ -1,13 +1,36 @@
 """Cluster members, and the status that they report."""
 
+import ipaddress
+import re
 from collections.abc import Iterable
 
 import msgspec
+
+_ADDRESS = re.compile(r"(?:([0-9.]{7,15})|\[([0-9A-Fa-f:.]{2,45}(?:%[A-Za-z0-9_.-]{1,15})?)\]):([0-9]{1,5})")
 
 
 def host_port(address: str, port: int) -> str:
     """Return `host:port`, with IPv6 addresses in brackets."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """Reverse `host_port`. Raise `ValueError` unless the text is the IP address of one machine and a port."""
+    if found := _ADDRESS.fullmatch(text):
+        ip, port = ipaddress.ip_address(found[1] or found[2]), int(found[3])
+        ip = getattr(ip, "ipv4_mapped", None) or ip
+        if 0 < port <= 65_535 and not (ip.is_unspecified or ip.is_multicast):
+            return str(ip), port
+    raise ValueError("not an IP address and a port")
+
+
+def is_address(text: str) -> bool:
+    """Return whether `parse_address` accepts the text."""
+    try:
+        parse_address(text)
+    except ValueError:
+        return False
+    return True
 
 
 class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

@@ -24,6 +24,7 @@ from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster_node import lifecycle, listening_sockets, logs, terminal
 from ariacluster_node.adapters import webapp_process
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags
@@ -240,7 +241,10 @@ class Node:
         self._cleanup.push_async_callback(self._downloader.stop)
 
     async def _start_http_clients(self) -> None:
-        self._peer_client = HttpPeerClient()
+        self._peer_addresses = PeerAddresses(
+            lambda: self._local_node.member.address, self._settings.join, partial(_neighbors, self._settings.cluster)
+        )
+        self._peer_client = HttpPeerClient(self._peer_addresses)
         self._origin_client = HttpOriginProbe(
             self._clock,
             self._names,
@@ -376,6 +380,7 @@ class Node:
         tasks = TaskActions(replica, self._node_status, submissions, clock)
         task_query = TaskQuery(replica, tasks, node_actions, TaskIndex(replica, self._node_status, clock), clock)
         return Services(
+            peer_addresses=self._peer_addresses,
             owner_token=secrets.token_hex(32),
             tasks=tasks,
             members=node_actions,
@@ -529,6 +534,7 @@ class Node:
             folder=self._state_store.log_folder(membership.cluster_id),
             on_failure=self._fail,
             admission=self._admission,
+            peers=self._peer_addresses,
         )
 
     def _fail(self, reason: str) -> None:
@@ -570,6 +576,16 @@ class Node:
 def _bound_address(listener: socket.socket) -> str:
     """Return the IP address of the socket, with its scope. `--bind` may be a name."""
     return socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
+
+
+def _neighbors(cluster: str) -> set[str]:
+    """Return the API and Raft addresses of the cluster's nodes that run on this machine. Blocking."""
+    found = set()
+    for node in local_nodes.running():
+        with contextlib.suppress(msgspec.ValidationError):
+            if (settings := msgspec.convert(node.settings, Settings)).cluster == cluster:
+                found |= {host_port(settings.bind, port) for port in (settings.port, settings.consensus_port)}
+    return found
 
 
 def _local_hosts(bind: str) -> list[str]:

@@ -5,9 +5,11 @@ import io
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import TypeVar
+from urllib.parse import quote, unquote
 
 import aiohttp
 import msgspec
+from aiohttp.connector import Connection
 from yarl import URL
 
 from ariacluster.domain.cluster_choice import JoinRequest, Membership, NodeInfo
@@ -16,6 +18,8 @@ from ariacluster.domain.partial import Partial, PartialFile
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.messages import message
 from ariacluster.protocol import partials, routes
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster.protocol.peers import (
     MAX_OVERVIEW,
     MAX_REPORT,
@@ -70,10 +74,28 @@ MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
 
 
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+
+
+class _Response(aiohttp.ClientResponse):
+    """Remembers the IP address that answered, and refuses redirects: `ws_connect` has no option for that."""
+
+    source = ""
+
+    async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+        if connection.transport and (peer := connection.transport.get_extra_info("peername")):
+            self.source = f"{peer[0]}%{peer[3]}" if len(peer) == 4 and peer[3] else peer[0]
+        await super().start(connection)
+        if self.status in REDIRECTS:
+            raise aiohttp.ClientError("a node never redirects")
+        return self
+
+
 class HttpPeerClient:
     """Implement `PeerClient` over HTTP. `key` is the cluster's key, None until this node belongs to a cluster."""
 
-    def __init__(self) -> None:
+    def __init__(self, addresses: PeerAddresses | None = None) -> None:
+        self._addresses = addresses or PeerAddresses()
         self.key: bytes | None = None
         self._session: aiohttp.ClientSession | None = None
 
@@ -83,7 +105,7 @@ class HttpPeerClient:
         connector = aiohttp.TCPConnector(limit=0)
         # The other node checks the names that browsers use for it; a person may know it under another one.
         headers = {"Accept-Encoding": "identity", "Host": "localhost"}
-        self._session = aiohttp.ClientSession(connector=connector, headers=headers)
+        self._session = aiohttp.ClientSession(connector=connector, headers=headers, response_class=_Response)
 
     async def stop(self) -> None:
         if self._session is not None:
@@ -91,18 +113,27 @@ class HttpPeerClient:
             self._session = None
 
     async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
-        body = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
-        return _decode(body, Membership, api_address)
+        body, source = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
+        membership = _decode(body, Membership, api_address)
+        # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
+        if contains(LOOPBACK, source):
+            for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
+                self._addresses.accept(source, [address])
+        return membership
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        body = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
+        body, source = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
         nodes = _decode(body, list[NodeInfo], api_address)
-        if not nodes:
-            raise Unavailable(message("peer.anonymous", address=api_address))
         host, _, port = api_address.rpartition(":")
         # The address that answered is right, whatever the node believes its address to be.
-        answering = msgspec.structs.replace(nodes[0], address=host.strip("[]"), port=int(port))
-        return [answering, *nodes[1 : 1 + MAX_NODES]]
+        nodes[:1] = [
+            msgspec.structs.replace(node, address=host.strip("[]") if ip_of(host) else source, port=int(port))
+            for node in nodes[:1]
+        ]
+        accepted = await asyncio.to_thread(self._addresses.accepted, source, nodes[: 1 + MAX_NODES])
+        if not accepted or accepted[0] is not nodes[0]:
+            raise Unavailable(message("peer.anonymous", address=api_address))
+        return accepted
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)
@@ -123,10 +154,9 @@ class HttpPeerClient:
         try:
             response = await self._session.request(
                 method,
-                URL(f"http://{api_address}{path}", encoded=True),
+                await self._url(api_address, path),
                 headers={**headers, **self._credentials(api_address)},
                 timeout=FILE_TIMEOUT,
-                allow_redirects=False,
                 read_bufsize=FILE_BUFFER,
             )
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
@@ -181,7 +211,7 @@ class HttpPeerClient:
     async def read_partial(
         self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
     ) -> bytes:
-        data, headers = await self._request(
+        data, response = await self._request(
             "GET",
             api_address,
             routes.PEER_PARTIAL_DATA.format(id=task_id),
@@ -189,7 +219,7 @@ class HttpPeerClient:
             timeout=BLOCK_TIMEOUT,
             max_bytes=length,
         )
-        digest = headers.get(routes.BLOCK_DIGEST, "")
+        digest = response.headers.get(routes.BLOCK_DIGEST, "")
         if len(data) != length or await asyncio.to_thread(partials.block_digest, data) != digest:
             raise Unavailable(message("peer.damaged_block", path=file.path, address=api_address))
         return data
@@ -201,7 +231,7 @@ class HttpPeerClient:
         try:
             async with asyncio.timeout(STREAM_TIMEOUT):
                 socket = await self._session.ws_connect(
-                    f"http://{api_address}{routes.PEER_REPORTS}",
+                    await self._url(api_address, routes.PEER_REPORTS),
                     headers=self._credentials(api_address),
                     heartbeat=HEARTBEAT,
                     max_msg_size=MAX_OVERVIEW,
@@ -218,13 +248,23 @@ class HttpPeerClient:
         finally:
             await socket.close()
 
+    async def _url(self, api_address: str, target: str) -> URL:
+        """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
+        host, port = await self._addresses.check(api_address)
+        path, _, query = target.partition("?")
+        if ".." in unquote(path).split("/"):  # ids in the path come from the log
+            raise ValueError("invalid path")
+        authority = URL.build(scheme="http", host=host, port=port).raw_authority
+        return URL.build(scheme="http", authority=authority, path=path, query_string=query, encoded=True)
+
     def _credentials(self, api_address: str) -> dict[str, str]:
         return {} if self.key is None else {routes.PEER_KEY: peer_token(self.key, api_address)}
 
     async def _post_json(
         self, api_address: str, path: str, content: msgspec.Struct, timeout: aiohttp.ClientTimeout
-    ) -> bytes:
-        body, _ = await self._request(
+    ) -> tuple[bytes, str]:
+        """Return the body and the IP address that answered."""
+        body, response = await self._request(
             "POST",
             api_address,
             path,
@@ -233,7 +273,8 @@ class HttpPeerClient:
             timeout=timeout,
             max_bytes=MAX_JSON_BYTES,
         )
-        return body
+        assert isinstance(response, _Response)
+        return body, response.source
 
     async def _request(
         self,
@@ -246,8 +287,8 @@ class HttpPeerClient:
         query: Mapping[str, str] | None = None,
         data: bytes | None = None,
         content_type: str = "application/octet-stream",
-    ) -> tuple[bytes, Mapping[str, str]]:
-        """Return the body, cut one byte after `max_bytes`, and the headers.
+    ) -> tuple[bytes, aiohttp.ClientResponse]:
+        """Return the body, cut one byte after `max_bytes`, and the response.
 
         Raises the error that the other node answered, or `Unavailable` if it does not answer.
         """
@@ -259,18 +300,17 @@ class HttpPeerClient:
         try:
             async with self._session.request(
                 method,
-                f"http://{api_address}{path}",
+                await self._url(api_address, quote(path)),
                 params=query,
                 data=None
                 if data is None
                 else io.BytesIO(data),  # sent in chunks, so a large body does not block the loop
                 headers=headers,
                 timeout=timeout,
-                allow_redirects=False,
             ) as response:
                 if response.status != 200:
                     raise error_of(response.status, await _read(response, MAX_ERROR_BYTES))
-                return await _read(response, max_bytes + 1), response.headers
+                return await _read(response, max_bytes + 1), response
         except AriaClusterError:
             raise
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:

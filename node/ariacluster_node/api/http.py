@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 import msgspec
@@ -17,6 +17,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster.protocol.problems import CONTENT_TYPE, problem_of
 from ariacluster_node.api import quotas
 from ariacluster_node.services.bulk import Bulk
@@ -66,6 +67,7 @@ class Services:
     forwarder: Forwarder
     usage: UsageMeter
     notifications: Notifications
+    peer_addresses: PeerAddresses = field(default_factory=PeerAddresses)
     owner_token: str = ""
     """See `routes.OWNER_TOKEN`."""
     possibly_stale: bool = False

@@ -41,6 +41,8 @@ async def exchange_nodes(request: web.Request) -> web.Response:
     sender = await parse_body(request, NodeInfo)
     address = (request.remote or sender.address).removeprefix("::ffff:")  # IPv4 address on a dual-stack socket
     sender = msgspec.structs.replace(sender, address=address)
+    if not request.app[SERVICES].peer_addresses.accepted(address, [sender]):
+        raise InvalidInput("client.address", field="port")
     return json_response(request.app[SERVICES].local_node.exchange_nodes(sender))
 
 

@@ -16,7 +16,7 @@ import msgspec
 from ariacluster import __version__
 from ariacluster.domain.cluster_choice import Membership, NodeInfo
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.member import host_port
+from ariacluster.domain.member import host_port, is_address
 from ariacluster.protocol import routes
 from ariacluster.protocol.resources import NamedId
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
@@ -218,7 +218,7 @@ def known_nodes(
             id=node_id, name=api_address, api_address=api_address, raft_address=raft_addresses.get(node_id)
         )
         nodes.setdefault(node_id, known)
-    nodes.pop(own_id, None)
+    nodes = {node_id: node for node_id, node in nodes.items() if node_id != own_id and is_address(node.api_address)}
     known_addresses = {node.api_address for node in nodes.values()}
     joined = [
         KnownNode(id="", name=api_address, api_address=api_address, expected_online=True)

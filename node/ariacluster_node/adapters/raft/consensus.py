@@ -25,6 +25,7 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster_node.adapters.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.adapters.raft.core_interfaces import Outcome, Status
 from ariacluster_node.adapters.raft.pysyncobj_patch import check_version, now
@@ -49,7 +50,7 @@ class PySyncObjConsensus:
 
     `found`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
     the log makes it a voter. `compact_entries`: entries between snapshots. `on_failure` is called on the loop after a
-    fatal error, and should end the process. `admission`: addresses that may connect.
+    fatal error, and should end the process. `admission`: addresses that may connect. `peers`: those that may be dialed.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class PySyncObjConsensus:
         timing: Timing | None = None,
         on_failure: Callable[[str], None] = lambda reason: None,
         admission: Admission | None = None,
+        peers: PeerAddresses | None = None,
     ) -> None:
         self._machine = machine
         self._config = RaftConfig(
@@ -80,6 +82,7 @@ class PySyncObjConsensus:
             compact_entries=compact_entries,
             timing=timing or Timing(),
             admission=admission,
+            peers=peers,
         )
         self._on_failure = on_failure
         self._thread: RaftThread | None = None

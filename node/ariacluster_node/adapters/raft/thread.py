@@ -17,6 +17,7 @@ import structlog
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster_node.adapters.raft.core import Core
 from ariacluster_node.adapters.raft.core_interfaces import Outcome, Status
 from ariacluster_node.adapters.raft.pysyncobj_patch import now
@@ -104,6 +105,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     compact_entries: int
     timing: Timing = Timing()
     admission: Admission | None = None
+    peers: PeerAddresses | None = None
 
 
 class Listener(Protocol):
@@ -225,7 +227,7 @@ class RaftThread:
                 f"The log in {config.folder} cannot be used: {error.strerror or error}. Repair that folder, or choose another "
                 "with --data."
             ) from error
-        sockets = Sockets(self._after_socket_event, config.admission)
+        sockets = Sockets(self._after_socket_event, config.admission, config.peers)
         self.links = PeerConnections(
             config.me,
             secret=config.secret,

@@ -11,6 +11,7 @@ import structlog
 
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster_node.adapters.raft.transport.connection import Stream, StreamHandler
 
 DIAL_TIMEOUT_S = 3.0
@@ -35,8 +36,12 @@ class Sockets:
     An exception in a handler or `on_work` closes that connection and goes to the loop's exception handler.
     """
 
-    def __init__(self, on_work: Callable[[], None], admission: Admission | None = None) -> None:
-        """`on_work` is called after each event of a connection. `admission`: addresses that may connect."""
+    def __init__(
+        self, on_work: Callable[[], None], admission: Admission | None = None, peers: PeerAddresses | None = None
+    ) -> None:
+        """`on_work` is called after each event of a connection. `admission`: addresses that may connect. `peers`: those that
+        may be dialed; None for all."""
+        self._peers = peers
         self.on_work = on_work
         self._admission = admission or Admission()
         self._acceptor: Acceptor
@@ -124,7 +129,7 @@ class Sockets:
 
     async def _reach(self, address: str) -> socket.socket:
         """Connect to the first address that responds. Raises `OSError`, or `ValueError` for an invalid address."""
-        host, port = _split(address)
+        host, port = await self._peers.check(address) if self._peers else _split(address)
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         failure: OSError = OSError(f"{host} has no address")
         for family, kind, protocol, _, target in found:
