@@ -297,12 +297,11 @@ class NodeClient:
         *,
         method: str = "GET",
         headers: Mapping[str, str] | None = None,
-        inline: bool = False,
     ) -> AbstractAsyncContextManager[Stream]:
-        """Request the file number `index`, from 1. `inline`: to be shown, not saved. Raises `Unavailable` if its node is
+        """Request the file number `index`, from 1, of the task with this complete id. Raises `Unavailable` if its node is
         offline. The status may be 206, 304 or 416, too."""
         path = fill_path(routes.TASK_FILE, ref).replace("{index}", str(index))
-        return self._transport.stream(method, f"{path}?inline=true" if inline else path, headers or {})
+        return self._transport.stream(method, path, headers or {})
 
     def open_archive(self, ref: str, *, method: str = "GET") -> AbstractAsyncContextManager[Stream]:
         """Request all files of a completed task as a zip archive."""

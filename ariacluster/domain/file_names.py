@@ -2,8 +2,11 @@
 systems allow."""
 
 import re
+import unicodedata
+from collections.abc import Iterable
 from email.errors import MessageError
 from email.header import decode_header, make_header
+from itertools import count
 from posixpath import splitext
 from urllib.parse import unquote_to_bytes
 
@@ -31,6 +34,8 @@ _CHINESE = re.compile(rb"[\x80-\xff]{4}|(?<![A-Za-z\x80-\xff])[\x80-\xff]{2}")
 
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
+"""Windows opens a device for these names, whatever their extension."""
 
 
 def name_from_header(header: bytes) -> str:
@@ -66,6 +71,45 @@ def to_file_name(text: str) -> str:
 def portable(name: str) -> str:
     """Replace the characters that FAT, exFAT, NTFS and Windows shares don't allow."""
     return re.sub(r'[<>:"|?*]', "_", name)
+
+
+def portable_name(name: str) -> str:
+    """Return a name that is one ordinary file on every system, Windows included."""
+    name = fit(re.sub(r"[/\\]", "_", _UNPRINTABLE.sub("_", portable(name))))
+    if _DEVICE.match(name):
+        name = fit(f"_{name}")
+    kept = name.rstrip(". ")  # Windows drops these, so that `.. ` is the parent folder
+    return kept.ljust(max(1, len(name)), "_")
+
+
+def portable_paths(paths: Iterable[str]) -> list[str]:
+    """Return relative paths of files that stay in their folder on every system. Names that would be the same there, where case
+    and Unicode normalization don't count, get a number."""
+    folders: dict[tuple[str, str], str] = {}
+    taken: set[str] = set()
+    numbers = count(1)  # one series for all names, so that no number is tried twice
+
+    def claim(folder: str, name: str) -> str:
+        name = wanted = portable_name(name)
+        while _folded(folder + name) in taken:
+            name = numbered(wanted, next(numbers))
+        taken.add(_folded(folder + name))
+        return folder + name
+
+    chosen = []
+    for path in paths:
+        *parents, name = path.split("/")
+        folder = ""
+        for parent in parents:
+            if (folder, parent) not in folders:
+                folders[folder, parent] = f"{claim(folder, parent)}/"
+            folder = folders[folder, parent]
+        chosen.append(claim(folder, name))
+    return chosen
+
+
+def _folded(path: str) -> str:
+    return unicodedata.normalize("NFD", path.upper().casefold())
 
 
 def fit(name: str, limit: int = MAX_NAME_BYTES) -> str:

@@ -67,13 +67,6 @@ MAX_LIVE_FILES = 1_000
 MAX_WATCHED = 1_000
 """Tasks that one subscription to `EVENTS` can follow."""
 
-FILE_REQUEST_HEADERS = ("Range", "If-Range", "If-None-Match")
-FILE_RESPONSE_HEADERS = (
-    "Accept-Ranges", "Cache-Control", "Content-Disposition", "Content-Length", "Content-Range", "Content-Security-Policy",
-    "Content-Type", "ETag", "Last-Modified", "Retry-After",
-)  # fmt: skip
-"""Headers of requests and responses for files that are passed on unchanged."""
-
 SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "status", "updated", "node", "tag")
 """Sort keys of `TASKS`; a leading `-` reverses the order. `created` is the order of submission, and
 `-active` has running tasks first, then the newest. `node` and `tag` group the tasks, with the running ones first."""

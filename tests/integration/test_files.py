@@ -78,7 +78,7 @@ async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
             status, headers, body = await fetch(node, f"/tasks/{task['id']}/archive")
             assert (status, len(body)) == (200, int(headers["Content-Length"]))
             with zipfile.ZipFile(io.BytesIO(body)) as archive:
-                assert {name: archive.read(name) for name in archive.namelist()} == {NAME: CONTENT}
+                assert {name: archive.read(name) for name in archive.namelist()} == {NAME.replace('"', "_"): CONTENT}
 
 
 async def test_share_file(tmp_path: Path) -> None:

@@ -41,6 +41,19 @@ def test_name_from_node_can_not_leave_folder(name: str) -> None:
         task_files._choose_targets(listed("a", name), "new")
 
 
+def test_names_from_node_are_harmless_on_any_disk() -> None:
+    names = ["..\\up.bat", "C:/x", "a/NUL", "a/b", "a/b", ".ssh/authorized_keys", "\x1b[2J", "x" * 300]
+    assert [str(target) for target in task_files._choose_targets(listed(*names), "")] == [
+        "_._up.bat", "C_/x", "a/_NUL", "a/b", "a/b.1", "_ssh/authorized_keys", "_[2J", "x" * 255,
+    ]  # fmt: skip
+
+
+def test_name_from_node_does_not_follow_link_out_of_folder(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(tmp_path.parent)
+    with pytest.raises(Conflict):
+        task_files._choose_targets(listed("a", "link/new/b"), str(tmp_path))
+
+
 def test_missing_files_are_explained() -> None:
     with pytest.raises(NotFound):
         task_files._choose_targets(listed(node=None), "")

@@ -1,5 +1,6 @@
 """Send files of downloads to the browser, through the node that the web app follows: often, only this port can be reached."""
 
+import re
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 
 from fastapi import Request
@@ -9,8 +10,9 @@ from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from ariacluster.client.transport import Stream
-from ariacluster.domain.errors import AriaClusterError
-from ariacluster.protocol.routes import FILE_REQUEST_HEADERS, FILE_RESPONSE_HEADERS
+from ariacluster.domain.errors import AriaClusterError, NotFound
+from ariacluster.messages import message
+from ariacluster.protocol.browser_headers import full_task_id, relayed_file_headers, relayed_request_headers
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.store import Store
 
@@ -18,23 +20,30 @@ FILES_URL = "/ui/files"
 
 
 def add_routes(store: Store) -> None:
-    @app.api_route(FILES_URL + "/{task}/{index:int}", methods=["GET", "HEAD"])
-    def get_file(request: Request, task: str, index: int, inline: bool = False) -> Response:
-        headers = {name: request.headers[name] for name in FILE_REQUEST_HEADERS if name in request.headers}
-        file = store.client.open_file(task, index, method=request.method, headers=headers, inline=inline)
-        return FileResponse(file)
-
-    @app.api_route(FILES_URL + "/{task}.zip", methods=["GET", "HEAD"])
-    def get_archive(request: Request, task: str) -> Response:
-        return FileResponse(store.client.open_archive(task, method=request.method))
+    @app.api_route(FILES_URL + "/{path:path}", methods=["GET", "HEAD"])
+    async def get_file(request: Request, path: str, inline: bool = False) -> Response:
+        """`path`: `ID/NUMBER`, or `ID.zip` for all files."""
+        found = re.fullmatch(r"([^/]*)(?:/([0-9]{1,8})|\.zip)", path)
+        try:
+            if found is None:
+                raise NotFound(message("request.path", path=f"{FILES_URL}/{path}"))
+            task = full_task_id(found[1])
+        except NotFound as error:
+            return _error_response(error)
+        if found[2] is None:
+            return FileResponse(store.client.open_archive(task, method=request.method), inline=False)
+        headers = relayed_request_headers(request.headers)
+        file = store.client.open_file(task, int(found[2]), method=request.method, headers=headers)
+        return FileResponse(file, inline=inline)
 
 
 class FileResponse(Response):
-    """The node's response, sent as fast as the browser reads it."""
+    """The node's bytes, sent as fast as the browser reads them."""
 
-    def __init__(self, file: AbstractAsyncContextManager[Stream]) -> None:
+    def __init__(self, file: AbstractAsyncContextManager[Stream], *, inline: bool) -> None:
         super().__init__()
         self._file = file
+        self._inline = inline
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # If the connection to the node breaks, the response ends too early, and the browser can continue it.
@@ -42,13 +51,16 @@ class FileResponse(Response):
             async with AsyncExitStack() as stack:
                 try:
                     file = await stack.enter_async_context(self._file)
+                    headers = relayed_file_headers(file.status, file.headers, inline=self._inline)
                 except AriaClusterError as error:
-                    await PlainTextResponse(f"{translate(error.message)}\n", error.status)(scope, receive, send)
+                    await _error_response(error)(scope, receive, send)
                     return
-                headers = {
-                    name: file.headers[name.lower()] for name in FILE_RESPONSE_HEADERS if name.lower() in file.headers
-                }
                 await StreamingResponse(file.blocks, file.status, headers)(scope, receive, send)
+
+
+def _error_response(error: AriaClusterError) -> Response:
+    """An internal error of the node is not one of the web app: the node is unavailable."""
+    return PlainTextResponse(f"{translate(error.message)}\n", 503 if error.status == 500 else error.status)
 
 
 class PageCompression(GZipMiddleware):

@@ -5,23 +5,27 @@ hijacking, DNS rebinding). A login for locked clusters belongs in `AccessPolicy.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 import structlog
+from starlette.datastructures import MutableHeaders
+from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_ui.i18n import t
 
 log = structlog.get_logger()
 
-SECURITY_HEADERS = (
-    (b"x-content-type-options", b"nosniff"),
-    (b"referrer-policy", b"same-origin"),
-    (b"content-security-policy", b"frame-ancestors 'none'; object-src 'none'; base-uri 'none'"),
-)
+PAGE_POLICY = "frame-ancestors 'none'; object-src 'none'; base-uri 'none'"
 """A stricter policy breaks NiceGUI, which evaluates code from the server."""
+
+SOCKET_PATH = "/_nicegui_ws/socket.io"
+
+MAX_PATH_BYTES = 512
+"""Our longest path has less than 100."""
 
 UNCHECKED_PATHS = ("/healthz",)
 """Health checks may use any host name; the answer reveals nothing."""
@@ -83,27 +87,33 @@ class SecurityMiddleware:
             rejection = t("security.duplicate_header")
         if client := scope.get("client"):
             rejection = self._policy.address_rejection(client[0]) or rejection
-        if rejection is None:
+        if rejection is None and _is_possible(scope):
             await self._app(scope, receive, _adding_headers(send))
         elif scope["type"] == "websocket":
             await receive()
             await send({"type": "websocket.close", "code": 1008})
         else:
-            await _send_forbidden(send, rejection)
+            text, status = (rejection, 403) if rejection else (t("not_found.heading"), 404)
+            await PlainTextResponse(f"{text}\n", status)(scope, receive, _adding_headers(send))
+
+
+def _is_possible(scope: Scope) -> bool:
+    """Return whether the path could exist. NiceGUI passes it to the file system unchecked, and fails for a WebSocket to a file."""
+    path = scope["path"].encode(errors="replace")
+    if scope["type"] == "websocket" and not scope["path"].startswith(SOCKET_PATH):
+        return False
+    return b"\0" not in path and len(path) <= MAX_PATH_BYTES and max(map(len, path.split(b"/"))) <= MAX_NAME_BYTES
 
 
 def _adding_headers(send: Send) -> Send:
     async def send_with_headers(message: Message) -> None:
         if message["type"] == "http.response.start":
-            headers = message.get("headers", [])
-            own = {name.lower() for name, _ in headers}  # a file that is shown inline has a stricter policy
-            message["headers"] = [*headers, *(header for header in SECURITY_HEADERS if header[0] not in own)]
+            headers = MutableHeaders(raw=list(message.get("headers", [])))
+            if headers.get("Content-Type", "").startswith("text/html"):  # a download never has this type
+                headers.setdefault("Content-Security-Policy", PAGE_POLICY)
+            for name, value in SECURITY_HEADERS.items():
+                headers.setdefault(name, value)
+            message["headers"] = headers.raw
         await send(message)
 
     return send_with_headers
-
-
-async def _send_forbidden(send: Send, reason: str) -> None:
-    headers: list[Any] = [(b"content-type", b"text/plain; charset=utf-8"), *SECURITY_HEADERS]
-    await send({"type": "http.response.start", "status": 403, "headers": headers})
-    await send({"type": "http.response.body", "body": f"{reason}\n".encode()})

@@ -15,6 +15,7 @@ import typer
 from ariacluster import units
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
+from ariacluster.domain.file_names import portable_paths
 from ariacluster.protocol.resources import TaskFilesResource
 
 if TYPE_CHECKING:
@@ -141,10 +142,16 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
     for name in names:
         if name.is_absolute() or ".." in name.parts or not name.parts or "\0" in str(name):
             raise InvalidInput(f"The node sent the file name {str(name)!r}, which does not stay in the folder.")
-    target = Path(path).expanduser()
-    if len(names) > 1 or (path and not path.endswith(os.sep) and not target.is_dir()):
-        return [target / name for name in names] if len(names) > 1 else [target]
-    return [target / names[0].name]
+    destination = Path(path).expanduser()
+    if len(names) == 1 and path and not path.endswith(os.sep) and not destination.is_dir():
+        return [destination]
+    # The folder may be on a disk for Windows. It may also be the home folder, where hidden files configure programs.
+    visible = (re.sub(r"^\.", "_", str(name) if len(names) > 1 else name.name) for name in names)
+    targets = [destination / name for name in portable_paths(visible)]
+    for folder in {target.parent for target in targets}:
+        if not Path(os.path.realpath(folder)).is_relative_to(os.path.realpath(destination)):
+            raise Conflict(f"{str(folder)!r} is a link to another folder. Choose another folder with -O.")
+    return targets
 
 
 async def _save(client: "NodeClient", task_id: str, index: int, target: Path, show: Callable[[int, int], None]) -> int:

@@ -30,7 +30,7 @@ from ariacluster.protocol.peers import (
     encode,
     peer_token,
 )
-from ariacluster.protocol.problems import error_of
+from ariacluster.protocol.problems import error_of_peer
 from ariacluster.protocol.requests import TransferRequest
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
 from ariacluster_node.ports.network import FileRange
@@ -309,7 +309,7 @@ class HttpPeerClient:
                 timeout=timeout,
             ) as response:
                 if response.status != 200:
-                    raise error_of(response.status, await _read(response, MAX_ERROR_BYTES))
+                    raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
                 return await _read(response, max_bytes + 1), response
         except AriaClusterError:
             raise
@@ -365,7 +365,7 @@ class HttpReportStream:
 def _decode(body: bytes, type_: type[T], api_address: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
-    except msgspec.MsgspecError as error:
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Unavailable(message("peer.incompatible", address=api_address, error=error)) from None
 
 

@@ -9,9 +9,10 @@ from aiohttp import web
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import cluster, health, history, nodes, openapi, peers, quotas, settings, tasks
 from ariacluster_node.api.http import MAX_BODY, SERVICES, STALE_READ, Services, error_response
-from ariacluster_node.api.security import HEADERS, RequestGuard
+from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.services import replica
 
 log = structlog.get_logger()
@@ -51,7 +52,7 @@ async def start_page(request: web.Request) -> web.Response:
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
-    for name, value in HEADERS.items():
+    for name, value in SECURITY_HEADERS.items():
         response.headers.setdefault(name, value)
     response.headers["Server"] = paths.SERVER_NAME  # aiohttp's default reveals its version
 

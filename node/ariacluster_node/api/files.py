@@ -1,12 +1,11 @@
 """Send files of tasks, from whichever node has them."""
 
 import ipaddress
-import mimetypes
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import closing, suppress
 from email.utils import formatdate
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import structlog
 from aiohttp import web
@@ -15,6 +14,13 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, 
 from ariacluster.domain.task import Task, name_of
 from ariacluster.protocol import host_check, requests, resources
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.browser_headers import (
+    file_headers,
+    full_task_id,
+    relayed_file_headers,
+    relayed_request_headers,
+)
+from ariacluster.protocol.problems import error_of_peer
 from ariacluster.protocol.serializers import to_datetime
 from ariacluster_node.api.http import (
     SERVICES,
@@ -29,7 +35,8 @@ from ariacluster_node.api.http import (
 )
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import FRESH, READS, TASK_ID, WRITES, Message, Parameter, Routes
-from ariacluster_node.services.files import FileContent, TaskFiles
+from ariacluster_node.ports.network import PeerResponse
+from ariacluster_node.services.files import FileContent, TaskFiles, archive_name
 from ariacluster_node.services.share_links import ShareLinks
 
 log = structlog.get_logger()
@@ -41,18 +48,12 @@ SHARE_LINKS: web.AppKey[ShareLinks] = web.AppKey("share_links", ShareLinks)
 
 MAX_INDEX = 10_000_000
 
-TYPES = mimetypes.MimeTypes()
-TYPES.add_type("video/x-matroska", ".mkv")
-TYPES.add_type("audio/flac", ".flac")
-TYPES.add_type("audio/ogg", ".ogg")
-
-PLAYABLE = re.compile(r"(audio|video)/.+|image/(?!svg).+|application/pdf|text/plain")
-"""Types that a browser may show. Others, such as HTML, could run scripts with access to this API."""
-
-PLAYER_POLICY = "default-src 'none'; img-src 'self'; media-src 'self'; object-src 'self'; style-src 'unsafe-inline'"
+MAX_PROBLEM_BYTES = 64 * 1024
+"""Bytes of another node's error response that are read."""
 
 _RANGE = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 
+FULL_ID = TASK_ID._replace(description="The task's complete id.")
 INDEX = Parameter(
     "index", "Number of the file, from 1.", {"type": "integer", "minimum": 1, "maximum": MAX_INDEX}, "path", True
 )
@@ -93,16 +94,16 @@ async def list_files(request: web.Request) -> web.Response:
     paths.TASK_FILE,
     "Download a file of a task. While the task is running, the response follows the download",
     ("*/*", str),
-    parameters=(TASK_ID, INDEX, INLINE, RANGE, FRESH),
+    parameters=(FULL_ID, INDEX, INLINE, RANGE, FRESH),
     errors=(*READS, TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition", "ETag"),
     partial=True,
 )
 async def get_file(request: web.Request) -> web.StreamResponse:
+    task_id, index = full_task_id(request.match_info["id"]), _index(request.match_info["index"], "index")
     check_query(request, "inline", "fresh")
-    index = _index(request.match_info["index"], "index")
     services = await read_services(request)
-    return await _respond_with_file(request, services.tasks.find(request.match_info["id"]), index)
+    return await _respond_with_file(request, services.tasks.find(task_id), index)
 
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
@@ -113,7 +114,11 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
         with closing(content.file):
             return await _send_file(request, content, inline=inline)
 
-    return await _respond(request, task, paths.TASK_FILE.format(id=task.id, index=index), send)
+    async def relay(node: str) -> web.StreamResponse:
+        name = request.app[FILES].name_at(task, node, index)
+        return await _relay(request, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline)
+
+    return await _respond(request, task, send, relay)
 
 
 @routes.operation(
@@ -121,28 +126,28 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     paths.TASK_ARCHIVE,
     "Download the files of a completed task as an uncompressed zip archive",
     ("application/zip", str),
-    parameters=(TASK_ID, CHOSEN, FRESH),
+    parameters=(FULL_ID, CHOSEN, FRESH),
     errors=(*READS, TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition",),
 )
 async def get_archive(request: web.Request) -> web.StreamResponse:
+    task_id = full_task_id(request.match_info["id"])
     check_query(request, "files", "fresh")
     indexes = {_index(text, "files") for text in split_commas(request.query.get("files"))}
     services = await read_services(request)
-    return await _respond_with_archive(request, services.tasks.find(request.match_info["id"]), indexes)
+    return await _respond_with_archive(request, services.tasks.find(task_id), indexes)
 
 
 async def _respond_with_archive(request: web.Request, task: Task, indexes: Collection[int]) -> web.StreamResponse:
     async def send() -> web.StreamResponse:
         archive = await request.app[FILES].archive(task, indexes)
-        headers = {
-            "Content-Type": "application/zip",
-            "Content-Length": str(archive.length),
-            "Content-Disposition": _disposition("attachment", archive.name),
-        }
+        headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
         return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
 
-    return await _respond(request, task, paths.TASK_ARCHIVE.format(id=task.id), send)
+    async def relay(node: str) -> web.StreamResponse:
+        return await _relay(request, node, paths.TASK_ARCHIVE.format(id=task.id), archive_name(task), inline=False)
+
+    return await _respond(request, task, send, relay)
 
 
 @routes.operation(
@@ -217,42 +222,47 @@ async def get_shared(request: web.Request) -> web.StreamResponse:
 
 
 async def _respond(
-    request: web.Request, task: Task, path: str, send_own: Callable[[], Awaitable[web.StreamResponse]]
+    request: web.Request,
+    task: Task,
+    send_own: Callable[[], Awaitable[web.StreamResponse]],
+    relay: Callable[[str], Awaitable[web.StreamResponse]],
 ) -> web.StreamResponse:
-    """Respond from the first node that can read the files: with `send_own`, or with another node's response to `path`."""
+    """Respond from the first node that can read the files: with `send_own`, or with `relay` for another node."""
     me = request.app[SERVICES].replica.node_id
     *nodes, last = request.app[FILES].nodes_to_ask(task, relayed=is_from_member(request))
     for node in nodes:
         with suppress(NotFound, Unavailable):
-            return await (send_own() if node == me else _relay(request, node, path, is_last=False))
-    return await (send_own() if last == me else _relay(request, last, path, is_last=True))
+            return await (send_own() if node == me else relay(node))
+    return await (send_own() if last == me else relay(last))
 
 
-async def _relay(request: web.Request, node: str, path: str, *, is_last: bool) -> web.StreamResponse:
-    """Send the response of another node. If it cannot read the files, raise `Unavailable`, unless it is the last to ask."""
-    headers = {name: request.headers[name] for name in paths.FILE_REQUEST_HEADERS if name in request.headers}
-    query = request.rel_url.raw_query_string
-    path = f"{path}?{query}" if query else path
+async def _relay(request: web.Request, node: str, path: str, name: str, *, inline: bool) -> web.StreamResponse:
+    """Send the bytes of another node as the file `name`, or raise its error."""
+    query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
+    path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
     async with request.app[FILES].request_file(node, request.method, path, headers) as answer:
-        if not is_last and answer.status in (NotFound.status, Unavailable.status):
-            raise Unavailable("file_error.moved")
-        kept = {name: answer.headers[name] for name in paths.FILE_RESPONSE_HEADERS if name in answer.headers}
-        return await _stream(request, web.StreamResponse(status=answer.status, headers=kept), answer.blocks())
+        if answer.status >= 400 and answer.status != 416:
+            raise await _read_error(answer)
+        headers = relayed_file_headers(answer.status, answer.headers, name, inline=inline)
+        return await _stream(request, web.StreamResponse(status=answer.status, headers=headers), answer.blocks())
+
+
+async def _read_error(answer: PeerResponse) -> AriaClusterError:
+    body = bytearray()
+    async for block in answer.blocks():
+        body += block
+        if len(body) > MAX_PROBLEM_BYTES:
+            break
+    return error_of_peer(answer.status, bytes(body))
 
 
 async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:
     modified = formatdate(content.modified / 1e9, usegmt=True) if content.modified else ""
-    headers = {"Accept-Ranges": "bytes", "ETag": content.etag, "Cache-Control": "private, no-cache"}
+    headers = {"Accept-Ranges": "bytes", "ETag": content.etag, **file_headers(content.name, inline=inline)}
     if modified:
         headers["Last-Modified"] = modified
     if request.headers.get("If-None-Match") == content.etag:
         return web.Response(status=304, headers=headers)
-    media_type = TYPES.guess_type(content.name)[0] or "application/octet-stream"
-    inline = inline and bool(PLAYABLE.fullmatch(media_type))
-    headers["Content-Type"] = f"{media_type}; charset=utf-8" if media_type == "text/plain" else media_type
-    headers["Content-Disposition"] = _disposition("inline" if inline else "attachment", content.name)
-    if inline:
-        headers["Content-Security-Policy"] = PLAYER_POLICY
     start, stop, status = 0, content.length, 200
     if request.headers.get("If-Range", content.etag) in (content.etag, modified):
         match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
@@ -304,9 +314,3 @@ def _index(text: str, field: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 9 and 0 < int(text) <= MAX_INDEX):
         raise InvalidInput("request.file_number", field=field)
     return int(text)
-
-
-def _disposition(kind: str, name: str) -> str:
-    """Return a `Content-Disposition` header with any file name (RFC 6266)."""
-    plain = re.sub(r'[^ -~]|["\\%]', "_", name)
-    return f'{kind}; filename="{plain}"' + ("" if plain == name else f"; filename*=UTF-8''{quote(name, safe='')}")

@@ -106,5 +106,5 @@ def require_member(request: web.Request) -> None:
         raise NotReady("cluster.not_joined")
     own_address = request.get_extra_info("sockname") or ("", 0)
     expected = peer_token(bytes.fromhex(membership.key), f"{own_address[0]}:{own_address[1]}")
-    if not hmac.compare_digest(request.headers.get(paths.PEER_KEY, "").encode(), expected.encode()):
+    if not hmac.compare_digest(request.headers.get(paths.PEER_KEY, "").encode(errors="replace"), expected.encode()):
         raise Forbidden("peer.members_only")

@@ -14,15 +14,6 @@ from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
 
 log = structlog.get_logger()
 
-HEADERS = {
-    "X-Content-Type-Options": "nosniff",
-    "X-Frame-Options": "DENY",
-    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
-    "Referrer-Policy": "no-referrer",
-    "Cross-Origin-Resource-Policy": "same-origin",
-    "Cache-Control": "no-store",
-}
-"""Defaults for all responses; a handler may set its own."""
 
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 

@@ -111,6 +111,13 @@ class TaskFiles:
             raise self._unreachable(nodes[0] if nodes else "")
         return sorted(online, key=lambda node: node != me)
 
+    def name_at(self, task: Task, node: str, index: int) -> str:
+        """Return the name of a file on that node. Empty if only that node knows it: the table has the first files of a
+        completed task."""
+        holder = holders_of(task, self._replica.table.members).get(node)
+        files = result_at(task, holder.location).files if holder else ()
+        return files[index - 1].path.rsplit("/", 1)[-1] if index <= len(files) else ""
+
     @asynccontextmanager
     async def request_file(
         self, node: str, method: str, path: str, headers: Mapping[str, str]
@@ -157,7 +164,7 @@ class TaskFiles:
             )
         chosen = [FileToZip(file.path, file.name) for file in files if not indexes or file.index in indexes]
         length, blocks = await self._store.zip(chosen)
-        return ArchiveContent(f"{name_of(task)}.zip", length, blocks)
+        return ArchiveContent(archive_name(task), length, blocks)
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.state is not TaskState.COMPLETED:
@@ -234,6 +241,10 @@ class TaskFiles:
             return Unavailable("file_error.node_removed")
         seen = self._overview.node(node)
         return Unavailable(offline_message(seen.name, seen.last_seen))
+
+
+def archive_name(task: Task) -> str:
+    return f"{name_of(task)}.zip"
 
 
 def _numbered(task: Task, files: Sequence[T], index: int) -> T:

@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.task import FileEntry
 from ariacluster.messages import message
 from ariacluster_node.adapters.storage.safe_paths import (
@@ -225,11 +226,11 @@ class PublishedFiles:
         from zipstream import ZipStream  # saves memory on nodes that send no archives
 
         archive = ZipStream(sized=True)
-        for file in files:
+        for file, name in zip(files, portable_paths(file.name for file in files), strict=True):
             descriptor = open_regular(self._root, file.path)
             length = os.fstat(descriptor).st_size
             os.close(descriptor)  # opened again when its turn comes: a torrent may have thousands
-            archive.add(self._read(file.path, length), file.name, size=length)
+            archive.add(self._read(file.path, length), name, size=length)
         return len(archive), archive
 
     def _read(self, path: str, length: int) -> Iterator[bytes]:

@@ -1,0 +1,93 @@
+"""Headers that tell a browser how to treat a response, the same for the API and the web app.
+
+The process that answers the browser sets them itself. Another node supplies bytes, length, range and validators, and at most
+suggests a file name.
+"""
+
+import mimetypes
+import re
+from collections.abc import Mapping
+from urllib.parse import quote
+
+from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.file_names import name_from_header, portable_name
+from ariacluster.messages import message
+
+_BASE_POLICY = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
+
+SECURITY_HEADERS = {
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+    "Content-Security-Policy": _BASE_POLICY,
+    "Referrer-Policy": "no-referrer",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Cache-Control": "no-store",
+}
+"""Defaults for all responses; a handler may set its own."""
+
+PLAYER_POLICY = f"{_BASE_POLICY}; img-src 'self'; media-src 'self'; object-src 'self'; style-src 'unsafe-inline'"
+
+TYPES = mimetypes.MimeTypes()
+TYPES.add_type("video/x-matroska", ".mkv")
+TYPES.add_type("audio/flac", ".flac")
+TYPES.add_type("audio/ogg", ".ogg")
+TYPES.add_type("application/zip", ".zip")
+
+PLAYABLE = re.compile(r"(audio|video)/.+|image/(?!svg).+|application/pdf|text/plain")
+"""Types that a browser may show. Others, such as HTML, could run scripts with access to the cluster."""
+
+FILE_STATUSES = (200, 206, 304, 416)
+
+_REQUEST_HEADERS = ("Range", "If-Range", "If-None-Match")
+
+_RELAYED_HEADERS = {
+    "Accept-Ranges": re.compile("bytes"),
+    "Content-Length": re.compile("[0-9]{1,19}"),
+    "Content-Range": re.compile(r"bytes (\*|[0-9]{1,19}-[0-9]{1,19})/[0-9]{1,19}"),
+    "ETag": re.compile('"[!#-~]{1,200}"'),
+    "Last-Modified": re.compile("[A-Za-z0-9,: ]{25} GMT"),
+}
+
+
+def file_headers(name: str, *, inline: bool) -> dict[str, str]:
+    """Return type, disposition and policy of a file. `inline`: the browser may show it, if its type is harmless."""
+    name = portable_name(name)
+    media_type, compression = TYPES.guess_type(name)
+    if media_type is None or compression or not (PLAYABLE.fullmatch(media_type) or media_type == "application/zip"):
+        media_type = "application/octet-stream"
+    inline = inline and bool(PLAYABLE.fullmatch(media_type))
+    plain = re.sub(r"[^ -~]|[%;]", "_", name)
+    extended = "" if plain == name else f"; filename*=UTF-8''{quote(name, safe='')}"  # RFC 6266
+    return {
+        "Content-Type": f"{media_type}; charset=utf-8" if media_type == "text/plain" else media_type,
+        "Content-Disposition": f'{"inline" if inline else "attachment"}; filename="{plain}"{extended}',
+        "Content-Security-Policy": PLAYER_POLICY if inline else _BASE_POLICY,
+        "Cache-Control": "private, no-cache",
+    }
+
+
+def relayed_request_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers of a request for a file that the next node needs, as printable ASCII."""
+    return {name: re.sub("[^!-~]", " ", headers[name]).strip() for name in _REQUEST_HEADERS if name in headers}
+
+
+def relayed_file_headers(status: int, headers: Mapping[str, str], name: str = "", *, inline: bool) -> dict[str, str]:
+    """Return the headers for a file that another node sends. Without a `name`, use the one that it suggests.
+
+    Raises `Unavailable` if the response is not a file, for example a redirect.
+    """
+    if status not in FILE_STATUSES:
+        raise Unavailable(message("client.status", status=status))
+    theirs = {key.title(): value for key, value in headers.items()}
+    name = name or name_from_header(theirs.get("Content-Disposition", "")[:2048].encode(errors="replace"))
+    kept = {
+        key: value for key, form in _RELAYED_HEADERS.items() if form.fullmatch(value := theirs.get(key.title(), ""))
+    }
+    return kept | file_headers(name or "download", inline=inline)
+
+
+def full_task_id(text: str) -> str:
+    """Return the id in the URL of a file. Raises `NotFound` for a part of an id: a website could try all short ones."""
+    if not re.fullmatch("[0-9a-fA-F]{16}", text):
+        raise NotFound("request.full_id", field="id")
+    return text.lower()
