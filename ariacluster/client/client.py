@@ -2,12 +2,12 @@
 
 import os
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
-from ariacluster.client.transport import Stream, Transport
+from ariacluster.client.transport import RequestQuota, Stream, Transport
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
@@ -73,11 +73,19 @@ class NodeClient:
     while the connection fails or the cluster has no leader.
     """
 
-    def __init__(self, url: str, *, deadline: float = DEADLINE, client: str = "", as_owner: bool = False) -> None:
+    def __init__(
+        self,
+        url: str,
+        *,
+        deadline: float = DEADLINE,
+        client: str = "",
+        as_owner: bool = False,
+        quota: RequestQuota = nullcontext,
+    ) -> None:
         """`client`: name shown in the history, e.g. `cli@laptop`. `as_owner`: new tasks are this user's own, so a node of
         this user may download them from this machine. Never for a program that takes links from others."""
         self.url = url
-        self._transport = Transport(url, deadline, client, as_owner=as_owner)
+        self._transport = Transport(url, deadline, client, as_owner=as_owner, quota=quota)
 
     async def __aenter__(self) -> Self:
         await self._transport.__aenter__()
@@ -281,9 +289,11 @@ class NodeClient:
         found: dict[str, TaskResource] = {}
         for start in range(0, len(wanted), MAX_IDS):
             part = wanted[start : start + MAX_IDS]
-            query = {"ids": ",".join(part), "limit": str(MAX_IDS)}
-            answer = await self._transport.call("GET", routes.TASKS, query=query)
-            found |= {task.id: task for task in self._transport.decode(answer, list[TaskResource])}
+            page = await self.page(more=f"{routes.TASKS}?{urlencode({'ids': ','.join(part), 'limit': MAX_IDS})}")
+            found |= {task.id: task for task in page.tasks}
+            while page.more is not None:  # large tasks take several pages
+                page = await self.page(more=page.more)
+                found |= {task.id: task for task in page.tasks}
         return found
 
     async def files(self, ref: str) -> TaskFilesResource:

@@ -10,8 +10,8 @@ import socket
 import ssl
 import time
 from base64 import b64encode
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
@@ -73,6 +73,9 @@ class NotReached(AriaClusterError):
 
 T = TypeVar("T")
 
+RequestQuota = Callable[[], AbstractContextManager[None]]
+"""Entered for as long as a request has its connection. It may raise an error instead."""
+
 CONNECT_TIMEOUT_S = 1.5
 """Seconds for DNS and TCP: a LAN needs milliseconds, but a lost SYN is only repeated after one second."""
 
@@ -117,12 +120,15 @@ class Transport:
     the connection fails or the cluster has no leader.
     """
 
-    def __init__(self, url: str, deadline: float, client: str = "", *, as_owner: bool = False) -> None:
+    def __init__(
+        self, url: str, deadline: float, client: str = "", *, as_owner: bool = False, quota: RequestQuota = nullcontext
+    ) -> None:
         self.url = url
         self.deadline = deadline
         self.is_stale = False
         self._client = client
         self._as_owner = as_owner
+        self._quota = quota
         self._tls: ssl.SSLContext | None = None
         self._connected_once = False
 
@@ -240,7 +246,9 @@ class Transport:
         self, method: str, path: str, headers: Mapping[str, str], body: bytes | None
     ) -> AsyncIterator[Stream]:
         """Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early."""
-        async with self._connect() as (reader, writer):
+        async with AsyncExitStack() as stack:
+            stack.enter_context(self._quota())
+            reader, writer = await stack.enter_async_context(self._connect())
             if self._as_owner and method == "POST" and path in (routes.TASKS, routes.TASKS_BATCH):
                 headers = {**headers, **await _owner_header(writer)}
             http = h11.Connection(h11.CLIENT)

@@ -7,6 +7,9 @@ from ariacluster.messages import message, parse
 
 CONTENT_TYPE = "application/problem+json"
 
+MAX_DETAIL_CHARS = 4_000
+"""An error may quote the request, which can have megabytes."""
+
 
 class Problem(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """RFC 9457, section 3.1, with extension members: `code` (stable, for programs), `field` (the invalid input), `task` (id
@@ -26,11 +29,11 @@ def problem_of(error: AriaClusterError) -> Problem:
     return Problem(
         title=error.title,
         status=error.status,
-        detail=error.detail,
+        detail=error.detail[:MAX_DETAIL_CHARS],
         code=error.code,
-        field=error.field,
+        field=error.field and error.field[:MAX_DETAIL_CHARS],
         task=error.task,
-        detail_code=error.message if error.message != error.detail else None,
+        detail_code=error.message if error.message != error.detail and len(error.message) <= MAX_DETAIL_CHARS else None,
     )
 
 

@@ -216,7 +216,8 @@ class TaskFileResource(msgspec.Struct, frozen=True, kw_only=True):
 
 class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):
     """`GET /tasks/{id}/files`. `node`: the node that has the files, null if there are none yet. `folder`: its download
-    folder. While it is offline, `files` lists at most 100 of `file_count` files. `complete`: the download has ended."""
+    folder. `files` lists as many of `file_count` files as fit into a response; at most 100 while the node is offline.
+    `complete`: the download has ended."""
 
     id: str
     node: NamedId | None = None

@@ -50,6 +50,14 @@ HEADERS = [
     "Access-Control-Request-Headers", routes.IDEMPOTENCY_KEY, routes.CLIENT, routes.PEER_KEY,
 ]  # fmt: skip
 
+UPGRADE = {
+    "Connection": b"Upgrade", "Upgrade": b"websocket", "Sec-WebSocket-Version": b"13",
+    "Sec-WebSocket-Key": b64encode(bytes(16)),
+}  # fmt: skip
+
+Request = tuple[str, str, dict[str, bytes]]
+"""Method, target and headers."""
+
 
 class Site(NamedTuple):
     """Two nodes, the port of a web app, and a torrent with `NAMES` that the `holder` has downloaded."""
@@ -110,9 +118,7 @@ async def test_get_with_short_id_saves_safe_names(site: Site, tmp_path: Path) ->
     check_harmless(await asyncio.to_thread(lambda: [path.name for path in (tmp_path / "album").iterdir()]))
 
 
-def odd_requests(
-    method: str, template: str, parameters: list[str], good: dict[str, str]
-) -> Iterator[tuple[str, str, dict[str, bytes]]]:
+def odd_requests(method: str, template: str, parameters: list[str], good: dict[str, str]) -> Iterator[Request]:
     """Yield requests that each have one odd part. `good`: valid values of the placeholders."""
     path = template.format(**good)
     for text in TEXTS:
@@ -124,11 +130,11 @@ def odd_requests(
         yield method, f"{path}?%ff=1", {}
 
 
-def odd_headers(method: str, path: str) -> Iterator[tuple[str, str, dict[str, bytes]]]:
+def odd_headers(method: str, path: str) -> Iterator[Request]:
     return ((method, path, {name: value}) for name in HEADERS for value in VALUES)
 
 
-async def internal_errors(port: int, requests: list[tuple[str, str, dict[str, bytes]]], **common: bytes) -> list[str]:
+async def internal_errors(port: int, requests: list[Request], **common: bytes) -> list[str]:
     """Return the requests that get status 500 or no response."""
     failed, waiting = [], iter(requests)
 
@@ -160,16 +166,19 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     node = site.other
     shared = URL((await node.post(f"/tasks/{site.task}/share", {"file": 1}))[1]["url"])
     good = {"id": site.task, "index": "1", "token": shared.parts[2], "name": "a", "digest": "0" * 64}
-    requests = []
+    requests: list[Request] = []
     for path, operations in (await node.get(routes.OPENAPI))[1]["paths"].items():
         for method, operation in operations.items():
             names = [one["name"] for one in operation.get("parameters", []) if one["in"] == "query"]
             requests += odd_requests(method.upper(), path, names, good if method == "get" else good | {"id": "none"})
-    requests += odd_requests("GET", "/jsonrpc?id=1", ["method", "params", "jsoncallback"], good)
+    # Not `params`: like aria2, the RPC reports invalid JSON with status 500.
+    requests += odd_requests("GET", "/jsonrpc?id=1", ["method", "jsoncallback"], good)
     for path in (routes.TASK_FILE, routes.EVENTS, routes.METRICS, "/tasks?limit=1", "/"):
         requests += odd_headers("GET", path.format(**good))
     for method, path in (("POST", routes.TASKS), ("POST", routes.TASK_SHARE), ("OPTIONS", "/jsonrpc")):
         requests += odd_headers(method, path.format(**good))
+    for path in (routes.EVENTS, "/jsonrpc"):
+        requests += [("GET", path, UPGRADE | {name: value}) for name in UPGRADE for value in VALUES]
     failed = await internal_errors(node.port, requests)
 
     token = peer_token(bytes.fromhex((await admitted(node)).key), site.holder.address)
@@ -194,7 +203,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
 async def test_odd_requests_cause_no_internal_error_in_the_web_app(site: Site) -> None:
     good = {"id": site.task, "index": "1", "name": "index.js", "key": assets.VERSION}
     library = f"/_nicegui/{nicegui_version}"
-    requests = []
+    requests: list[Request] = []
     for path, names in {
         "/ui/files/{id}/{index}": ["inline"],
         "/ui/files/{id}.zip": [],
@@ -208,8 +217,6 @@ async def test_odd_requests_cause_no_internal_error_in_the_web_app(site: Site) -
     for path in ("/ui/files/{id}/{index}", f"{assets.STATIC_URL}/icon.svg", "/manifest.webmanifest"):
         requests += odd_headers("GET", path.format(**good))
     requests += odd_headers("POST", "/ui/uploads")
-    upgrade = {"Connection": b"Upgrade", "Upgrade": b"websocket", "Sec-WebSocket-Version": b"13"}
-    upgrade["Sec-WebSocket-Key"] = b64encode(bytes(16))
     for path in (
         "/",
         f"{library}/static/nicegui.js",
@@ -217,10 +224,12 @@ async def test_odd_requests_cause_no_internal_error_in_the_web_app(site: Site) -
         "/_nicegui_ws/socket.io/",
         "/_nicegui_ws/socket.iox",
     ):
-        requests += [("GET", path, upgrade), ("POST", path, {}), ("OPTIONS", path, {})]
+        requests += [("GET", path, UPGRADE), ("POST", path, {}), ("OPTIONS", path, {})]
     for query in ("transport=polling", "transport=websocket&sid=1", "transport=websocket&j=x"):
-        requests += [(method, f"/_nicegui_ws/socket.io/?EIO=4&{query}", upgrade) for method in ("GET", "POST")]
+        requests += [(method, f"/_nicegui_ws/socket.io/?EIO=4&{query}", UPGRADE) for method in ("GET", "POST")]
     requests += odd_headers("GET", "/_nicegui_ws/socket.io/?EIO=3")
+    socket = "/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
+    requests += [("GET", socket, UPGRADE | {name: value}) for name in UPGRADE for value in VALUES[:3]]
     # A page takes long to build, so each request has many odd parts.
     for text in TEXTS:
         query = "&".join(f"{name}={text[:600]}" for name in ("page", "sort", "show", "q", "node", "tag", "add"))

@@ -30,7 +30,8 @@ curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
 - **Errors** are problem documents (RFC 9457): `code` for programs, `detail` for people, and `field` if one is invalid.
   `detail_code` has the text as a key of the [language files](../ariacluster/lang) with its values, so you can translate it.
 - **Unknown fields and parameters** are rejected, so a typing error never goes unnoticed.
-- **Lists** have `limit` (at most {MAX_LIMIT:,}), `Link: rel="next"` and `X-Total-Count`. Following `next` shows nothing
+- **Lists** have `limit` (at most {MAX_LIMIT:,}), `Link: rel="next"` and `X-Total-Count`. A page ends early
+  at 16 MB. Following `next` shows nothing
   twice and skips nothing, even if tasks are added in the meantime. In lists that are not sorted by `created`, a cursor
   is valid for {SNAPSHOT_S / 60:.0f} minutes, on the node that returned it.
 - **Your name.** `X-AriaCluster-Client: NAME` appears in the history, together with your address.
@@ -58,7 +59,7 @@ curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
 Headers and passwords are stored encrypted. Responses only list their names, in `secrets`.
 
 To change a task, send the new values with `PATCH /tasks/{{id}}`; `null` removes a value (RFC 7396). The first characters of an
-id are enough if no other task has them.
+id are enough if no other task has them, except in the URLs of files and archives.
 
 ## List tasks
 

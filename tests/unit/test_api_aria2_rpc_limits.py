@@ -7,6 +7,7 @@ import pytest
 from ariacluster.domain.commands import Submit
 from ariacluster.domain.task import TaskSpec
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
+from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import quotas
 from ariacluster_node.api.aria2_rpc import response, secret
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
@@ -16,7 +17,7 @@ from tests.unit.test_api_aria2_rpc import served
 
 def accepts(known: secret.Secret, given: str, address: str, now: float = 0.0) -> bool:
     try:
-        known.check(given, quotas.client_of(address), now)
+        known.check(given, client_of(address), now)
     except RpcError:
         return False
     return True
@@ -83,7 +84,6 @@ async def test_request_changes_all_tasks_only_a_few_times(site: FakeSite) -> Non
 
 
 async def test_responses_count_against_the_share_of_a_client(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quotas, "client_of", lambda _: "192.0.2.1")
     monkeypatch.setattr(quotas, "MAX_BODY_BYTES", 10_000)
     async with served(site) as rpc, rpc.session.ws_connect(f"{rpc.url}/jsonrpc") as socket:
         for count, kind in ((15, "result"), (15, "result"), (100, "error"), (15, "result")):

@@ -7,9 +7,10 @@ from aiohttp import StreamReader, web
 from aiohttp.test_utils import make_mocked_request
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
+from ariacluster.protocol.quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.api.http import error_response, json_response, parse_body
-from ariacluster_node.api.quotas import BODIES, Quota
+from ariacluster_node.api.quotas import BODIES
 
 
 async def read(body: bytes, content_type: str = "application/json", shape: type = TaskCreate) -> object:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ariacluster_node.api.quotas import Quota, client_of
+from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
 
 
 @pytest.mark.parametrize(
@@ -12,9 +12,9 @@ from ariacluster_node.api.quotas import Quota, client_of
         ("::ffff:192.168.1.5", "192.168.1.5"),
         ("fd00:1:2:3:a:b:c:d", "fd00:1:2:3::/64"),
         ("fe80::1%eth0", "fe80::/64"),
-        ("127.0.0.1", ""),
-        ("::ffff:127.0.0.1", ""),
-        ("::1", ""),
+        ("127.0.0.1", "127.0.0.1"),
+        ("::ffff:127.0.0.1", "127.0.0.1"),
+        ("::1", "::/64"),
         ("", ""),
         (None, ""),
     ],
@@ -30,3 +30,14 @@ def test_quota_applies_per_client_and_in_total() -> None:
     assert not quota.take("", 5), "the total counts for programs on this machine, too"
     quota.release("a", 11)
     assert quota.take("a", 4)
+
+
+def test_ipv6_neighbor_has_room_but_more_addresses_give_little() -> None:
+    quota = Quota(10)
+    assert [quota.take("fd00::1", 10), quota.take("fd00::2", 5), quota.take("fd00::3")] == [True, True, False]
+    assert quota.take("fd00:1::1", 10)
+
+
+def test_greediest_host_loses_its_oldest_item() -> None:
+    assert oldest_of_greediest({1: "10.0.0.1", 2: "10.0.0.2", 3: "10.0.0.2"}) == 2
+    assert oldest_of_greediest({1: "10.0.0.1", 2: "fd00::1", 3: "fd00::2", 4: "fd00::2"}) == 3

@@ -218,9 +218,7 @@ async def test_idle_connections_are_evicted(site: FakeSite, monkeypatch: pytest.
 async def test_one_client_cannot_use_all_connections_and_streams(
     site: FakeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "client_of", lambda _: "192.0.2.1")
     monkeypatch.setattr(room, "MAX_PER_CLIENT", 4)
-    monkeypatch.setattr(quotas, "client_of", lambda _: "192.0.2.1")
     monkeypatch.setattr(quotas, "MAX_STREAMS", 2)
     async with served(site) as api:
         assert [(await api.ask({"Host": "nas"}, path="/events"))[0] for _ in range(3)] == [200, 200, 503]
@@ -232,7 +230,6 @@ async def test_one_client_cannot_use_all_connections_and_streams(
 
 
 async def test_memory_for_bodies_is_shared(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quotas, "client_of", lambda _: "192.0.2.1")
     monkeypatch.setattr(quotas, "MAX_BODY_BYTES", 1_000)
     headers = {"Host": "nas", "Content-Type": "application/json"}
     async with served(site) as api:

@@ -12,18 +12,19 @@ from typing import Any
 import structlog
 from nicegui import Client, __version__, app, ui
 from nicegui.server import Server
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
-from ariacluster.domain.errors import AriaClusterError, StartFailed
+from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol.allowed_networks import listens_on_loopback
-from ariacluster_ui import assets, file_proxy, pages
+from ariacluster.protocol.quotas import Quota
+from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.pages.task_list import add_preview
-from ariacluster_ui.push import Publisher
+from ariacluster_ui.push import Publisher, Tab
 from ariacluster_ui.security import AccessPolicy, SecurityMiddleware
 from ariacluster_ui.store import Store
 from ariacluster_ui.uploads import Uploads, too_large
@@ -58,20 +59,27 @@ class WebApp:
         self.store = store
         self.publisher = Publisher(store)
         self.uploads = Uploads()
+        self._upload_bytes = Quota(*quotas.UPLOAD_BYTES)
         self.failed = False
         self._running: asyncio.Task[None] | None = None
 
     def build_page(self) -> Awaitable[None]:
         """Build the page of one tab."""
-        ui.context.client.page.response_timeout = BUILD_TIMEOUT_S  # NiceGUI reads it before a coroutine would start
-        return self._build_page()
-
-    async def _build_page(self) -> None:
         client = ui.context.client
+        try:
+            quotas.check_sessions(tab.visitor for tab in self.publisher.tabs.values())
+        except Overloaded:
+            client.delete()
+            raise
+        client.page.response_timeout = BUILD_TIMEOUT_S  # NiceGUI reads it before a coroutine would start
+        return self._build_page(self.publisher.add_tab(client))
+
+    async def _build_page(self, tab: Tab) -> None:
+        client = tab.client
         prefix = assets.path_prefix(client.request.headers, client.request.scope.get("root_path", ""))
         ui.add_head_html(assets.head_html(prefix))
         ui.add_body_html(assets.body_html())
-        layout = Layout(self.store, self.publisher.add_tab(client))
+        layout = Layout(self.store, tab)
         await add_preview(layout, prefix)
         layout.build()
         AddDialog(layout, self.uploads)
@@ -129,8 +137,13 @@ class WebApp:
 
         @app.post("/ui/uploads")
         async def upload(request: Request) -> Response:
+            is_chunked = "Transfer-Encoding" in request.headers
+            size = MAX_DOCUMENT if is_chunked else min(int(request.headers.get("Content-Length", 0)), MAX_DOCUMENT)
             try:
-                token, file = await self.uploads.add(await _read_body(request))
+                with self._upload_bytes.holding(quotas.visitor.get(), quotas.REFUSAL, size):
+                    token, file = await self.uploads.add(await _read_body(request))
+            except ClientDisconnect:
+                return Response(status_code=400)
             except AriaClusterError as error:
                 return JSONResponse({"detail": translate(error.message)}, error.status)
             return JSONResponse(
@@ -260,6 +273,7 @@ def serve(
 
 
 def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
+    quotas.limit_connections(server.config)
     run(server, sockets=[listener])
 
 

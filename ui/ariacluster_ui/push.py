@@ -9,6 +9,7 @@ from nicegui import Client
 
 from ariacluster.domain.history import Kind
 from ariacluster.protocol.events import PERIOD
+from ariacluster_ui import quotas
 from ariacluster_ui.presenters import activity, cluster, nodes, tasks
 from ariacluster_ui.store import TOTAL_DOWN, TOTAL_UP, Store
 
@@ -33,6 +34,7 @@ class Tab:
 
     def __init__(self, client: Client) -> None:
         self.client = client
+        self.visitor = quotas.visitor.get()
         self.visible = True
         self.topics: frozenset[str] = frozenset()
         self.page_message: Callable[[], str | None] | None = None

@@ -5,24 +5,28 @@ hijacking, DNS rebinding). A login for locked clusters belongs in `AccessPolicy.
 """
 
 from collections.abc import Iterable, Mapping
+from urllib.parse import parse_qs
 
 import structlog
-from starlette.datastructures import MutableHeaders
+from nicegui import core
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_ui.i18n import t
+from ariacluster_ui import quotas
+from ariacluster_ui.i18n import t, translate
 
 log = structlog.get_logger()
 
 PAGE_POLICY = "frame-ancestors 'none'; object-src 'none'; base-uri 'none'"
 """A stricter policy breaks NiceGUI, which evaluates code from the server."""
 
-SOCKET_PATH = "/_nicegui_ws/socket.io"
+SOCKET_PATH = "/_nicegui_ws/socket.io/"
 
 MAX_PATH_BYTES = 512
 """Our longest path has less than 100."""
@@ -70,7 +74,7 @@ class AccessPolicy:
 
 
 class SecurityMiddleware:
-    """Apply an `AccessPolicy` to HTTP and WebSocket requests, and add the security headers to responses."""
+    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas."""
 
     def __init__(self, app: ASGIApp, policy: AccessPolicy) -> None:
         self._app = app
@@ -87,21 +91,45 @@ class SecurityMiddleware:
             rejection = t("security.duplicate_header")
         if client := scope.get("client"):
             rejection = self._policy.address_rejection(client[0]) or rejection
-        if rejection is None and _is_possible(scope):
-            await self._app(scope, receive, _adding_headers(send))
-        elif scope["type"] == "websocket":
-            await receive()
-            await send({"type": "websocket.close", "code": 1008})
+            quotas.visitor.set(client[0])
+        if rejection is not None:
+            await _refuse(scope, receive, send, rejection, 403)
+        elif not _is_possible(scope):
+            await _refuse(scope, receive, send, t("not_found.heading"), 404)
         else:
-            text, status = (rejection, 403) if rejection else (t("not_found.heading"), 404)
-            await PlainTextResponse(f"{text}\n", status)(scope, receive, _adding_headers(send))
+            try:
+                if scope["path"].startswith(SOCKET_PATH.rstrip("/")) and not _has_session(scope):
+                    quotas.check_sessions(_address_of(session["asgi.scope"]) for session in core.sio.environ.values())
+                await self._app(scope, receive, _adding_headers(send))
+            except Overloaded as error:
+                await _refuse(scope, receive, send, translate(error.message), error.status)
+
+
+async def _refuse(scope: Scope, receive: Receive, send: Send, reason: str, status: int) -> None:
+    if scope["type"] == "websocket":
+        await receive()
+        await send({"type": "websocket.close", "code": 1008})
+    else:
+        await PlainTextResponse(f"{reason}\n", status)(scope, receive, _adding_headers(send))
+
+
+def _has_session(scope: Scope) -> bool:
+    """Return whether a request to Socket.IO belongs to a session. Any other opens one, which outlasts the connection."""
+    return "sid" in parse_qs(scope.get("query_string", b"").decode("latin-1"))
+
+
+def _address_of(scope: Scope) -> str:
+    return str((scope.get("client") or ("",))[0])
 
 
 def _is_possible(scope: Scope) -> bool:
-    """Return whether the path could exist. NiceGUI passes it to the file system unchecked, and fails for a WebSocket to a file."""
-    path = scope["path"].encode(errors="replace")
-    if scope["type"] == "websocket" and not scope["path"].startswith(SOCKET_PATH):
+    """Return whether NiceGUI can handle the request. It fails for an invalid file name, a WebSocket to a file, and an
+    incomplete request for a WebSocket."""
+    if scope["type"] == "websocket":
+        return bool(scope["path"].startswith(SOCKET_PATH))
+    if Headers(scope=scope).get("Upgrade", "").lower() == "websocket":
         return False
+    path = scope["path"].encode(errors="replace")
     return b"\0" not in path and len(path) <= MAX_PATH_BYTES and max(map(len, path.split(b"/"))) <= MAX_NAME_BYTES
 
 

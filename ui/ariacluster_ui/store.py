@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, suppress
 from typing import Any, Protocol, Self
 
 import msgspec
@@ -14,8 +14,10 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import events
+from ariacluster.protocol.quotas import Quota
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
 from ariacluster.protocol.routes import MAX_WATCHED
+from ariacluster_ui import quotas
 
 log = structlog.get_logger()
 
@@ -66,7 +68,8 @@ class Store:
     ) -> None:
         self.urls = list(urls)
         self.url = self.urls[0]
-        self._clients = {url: NodeClient(url, client="web") for url in self.urls}
+        self._requests = Quota(*quotas.NODE_REQUESTS)
+        self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
         self.connected = False
         self.error = ""
         self.last_event: float | None = None
@@ -154,6 +157,9 @@ class Store:
             self._remove_task(task_id)
         if self._stream is not None:
             await self._stream.watch(sorted(after)[:MAX_WATCHED], top=FASTEST_TASKS)
+
+    def _count_request(self) -> AbstractContextManager[None]:
+        return self._requests.holding(quotas.visitor.get(), quotas.REFUSAL)
 
     def _all_watched(self) -> frozenset[str]:
         return frozenset().union(*self._watched.values())

@@ -4,12 +4,15 @@ import asyncio
 import base64
 import secrets
 import time
+from collections import Counter
 from typing import NamedTuple
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
+from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t
 
 MAX_AGE_S = 1800.0
@@ -17,8 +20,11 @@ MAX_AGE_S = 1800.0
 MAX_CHOICE = 2000
 """Files that are listed in the dialog; longer lists are slow, and nobody ticks that many."""
 
+MAX_FILES = 2000
+"""Limit for all visitors together. Small files take more memory than their bytes."""
+
 MAX_TOTAL_BYTES = 64 * 1024 * 1024
-"""Limit of all files together; the oldest are dropped first."""
+"""Limit of all files together; the visitor with most bytes loses the oldest."""
 
 
 class Upload(NamedTuple):
@@ -31,6 +37,7 @@ class Upload(NamedTuple):
     data: bytes
     expires: float
     files: tuple[tuple[int, str, int], ...] = ()
+    visitor: str = ""
 
 
 class Uploads:
@@ -45,7 +52,7 @@ class Uploads:
             raise too_large()
         upload = await asyncio.to_thread(_parse, data)
         token = secrets.token_hex(16)
-        self._uploads[token] = upload
+        upload = self._uploads[token] = upload._replace(visitor=quotas.visitor.get())
         self._drop_old()
         return token, upload
 
@@ -62,8 +69,15 @@ class Uploads:
     def _drop_old(self) -> None:
         now = time.monotonic()
         self._uploads = {token: upload for token, upload in self._uploads.items() if upload.expires >= now}
-        while sum(len(upload.data) for upload in self._uploads.values()) > MAX_TOTAL_BYTES:
-            del self._uploads[next(iter(self._uploads))]
+        while len(self._uploads) > MAX_FILES:
+            del self._uploads[oldest_of_greediest({token: upload.visitor for token, upload in self._uploads.items()})]
+        used: Counter[str] = Counter()
+        for upload in self._uploads.values():
+            used[upload.visitor] += len(upload.data)
+        while used.total() > MAX_TOTAL_BYTES:
+            [(greediest, _)] = used.most_common(1)
+            oldest = next(token for token, upload in self._uploads.items() if upload.visitor == greediest)
+            used[greediest] -= len(self._uploads.pop(oldest).data)
 
 
 def too_large() -> PayloadTooLarge:

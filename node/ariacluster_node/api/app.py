@@ -28,7 +28,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         check(request)
         try:
-            return await handler(request)
+            return await quotas.send_counted(request, await handler(request))
         finally:
             quotas.release_body(request)
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from ariacluster_node.api.quotas import Quota, client_of
+from ariacluster.protocol.quotas import Quota, oldest_of_greediest
 
 MAX_CONNECTIONS = 1_500
 """Limit of open connections. Files and the node's other sockets need file descriptors, too."""
@@ -17,7 +17,7 @@ MAX_PER_CLIENT = 300
 """Limit for one client. Browsers open about six."""
 
 MAX_IDLE = 256
-"""Limit of connections without a request yet; above it, the oldest is closed. Normal clients send one within milliseconds."""
+"""Limit of connections without a request yet; above it, the client with most loses one. A request takes milliseconds."""
 
 REQUEST_TIMEOUT_S = 10.0
 """Time limit for the headers of the first request."""
@@ -43,15 +43,14 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self.opened_at = self._stuck_since = asyncio.get_running_loop().time()
         self._buffered = 0
-        self.client = ""
-        """See `quotas.client_of`."""
+        self.address = ""
         self.requests = 0
         """Requests in progress."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self.client = client_of((transport.get_extra_info("peername") or ("",))[0])
+        self.address = (transport.get_extra_info("peername") or ("",))[0]
         self._handler.connection_made(transport)
         self._limiter.opened(self._handler, self)
 
@@ -68,7 +67,7 @@ class Connection(asyncio.Protocol):
         self._handler.resume_writing()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._limiter.closed(self._handler, self)
+        self._limiter.closed(self._handler)
         self._handler.connection_lost(exc)
 
     def is_stuck(self, now: float) -> bool:
@@ -104,10 +103,10 @@ class ConnectionLimiter:
 
     def opened(self, handler: web.RequestHandler, connection: Connection) -> None:
         self._connections[handler] = self._silent[handler] = connection
-        if not self._quota.take(connection.client):
+        if not self._quota.take(connection.address):
             self._abort(handler)
         if len(self._silent) > MAX_IDLE:
-            self._abort(next(iter(self._silent)))
+            self._abort(oldest_of_greediest({other: known.address for other, known in self._silent.items()}))
         if len(self._connections) > self._max_connections:
             idle = (
                 other for other, known in self._connections.items() if not known.requests and other not in self._silent
@@ -125,10 +124,10 @@ class ConnectionLimiter:
         finally:
             connection.requests -= 1
 
-    def closed(self, handler: web.RequestHandler, connection: Connection) -> None:
-        self._quota.release(connection.client)
+    def closed(self, handler: web.RequestHandler) -> None:
         self._silent.pop(handler, None)
-        self._connections.pop(handler, None)
+        if (connection := self._connections.pop(handler, None)) is not None:
+            self._quota.release(connection.address)
 
     async def sweep(self) -> None:
         """Close connections that exceed a time limit, until cancelled."""
@@ -147,9 +146,8 @@ class ConnectionLimiter:
                 self._abort(handler)
 
     def _abort(self, handler: web.RequestHandler) -> None:
-        connection = self._connections.pop(handler, None)
-        self._silent.pop(handler, None)
-        if connection is not None:
+        if (connection := self._connections.get(handler)) is not None:
+            self.closed(handler)
             connection.abort()
 
 

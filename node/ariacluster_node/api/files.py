@@ -22,6 +22,7 @@ from ariacluster.protocol.browser_headers import (
 )
 from ariacluster.protocol.problems import error_of_peer
 from ariacluster.protocol.serializers import to_datetime
+from ariacluster_node.api import quotas
 from ariacluster_node.api.http import (
     SERVICES,
     bool_param,
@@ -86,7 +87,8 @@ async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
     task = services.tasks.find(request.match_info["id"])
-    return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
+    with quotas.relay_of(request):
+        return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
 
 
 @routes.operation(
@@ -240,11 +242,12 @@ async def _relay(request: web.Request, node: str, path: str, name: str, *, inlin
     """Send the bytes of another node as the file `name`, or raise its error."""
     query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
     path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
-    async with request.app[FILES].request_file(node, request.method, path, headers) as answer:
-        if answer.status >= 400 and answer.status != 416:
-            raise await _read_error(answer)
-        headers = relayed_file_headers(answer.status, answer.headers, name, inline=inline)
-        return await _stream(request, web.StreamResponse(status=answer.status, headers=headers), answer.blocks())
+    with quotas.relay_of(request):
+        async with request.app[FILES].request_file(node, request.method, path, headers) as answer:
+            if answer.status >= 400 and answer.status != 416:
+                raise await _read_error(answer)
+            headers = relayed_file_headers(answer.status, answer.headers, name, inline=inline)
+            return await _stream(request, web.StreamResponse(status=answer.status, headers=headers), answer.blocks())
 
 
 async def _read_error(answer: PeerResponse) -> AriaClusterError:

@@ -5,6 +5,7 @@ from aiohttp import web
 from ariacluster.domain.history import Kind
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.response_budget import fitting
 from ariacluster_node.api.http import check_query, int_param, read_response, read_services, split_commas
 from ariacluster_node.api.route_declarations import COMMA_LIST, FRESH, LIMIT, READS, TEXT, Parameter, Routes, integer
 
@@ -37,7 +38,7 @@ async def history(request: web.Request) -> web.Response:
         before=int_param(request, "before", default=0, minimum=1, maximum=2**62) or None,
         limit=int_param(request, "limit", default=paths.DEFAULT_LIMIT, minimum=1, maximum=paths.MAX_LIMIT),
     )
-    return read_response(services, entries)
+    return read_response(services, fitting(entries))
 
 
 @routes.operation(

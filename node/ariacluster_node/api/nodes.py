@@ -10,6 +10,7 @@ from ariacluster.protocol.requests import (
     NodePatch,
 )
 from ariacluster.protocol.resources import NodeResource
+from ariacluster.protocol.response_budget import fitting
 from ariacluster_node.api.http import (
     bool_param,
     check_query,
@@ -59,8 +60,8 @@ async def nodes(request: web.Request) -> web.Response:
     remaining = all_nodes if after is None else [node for node in all_nodes if _sort_key(node) > after]
     offset = int_param(request, "offset", default=0, minimum=0, maximum=2**53)
     limit = int_param(request, "limit", default=paths.MAX_LIMIT, minimum=1, maximum=paths.MAX_LIMIT)
-    page = remaining[offset : offset + limit]
-    cursor = _sort_key(page[-1]) if page and len(remaining) > offset + limit else None
+    page = fitting(remaining[offset : offset + limit])
+    cursor = _sort_key(page[-1]) if page and len(remaining) > offset + len(page) else None
     return read_response(services, page, paging_headers(request, len(all_nodes), cursor))
 
 

@@ -15,6 +15,9 @@ from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
 log = structlog.get_logger()
 
 
+WEBSOCKET_HEADERS = ("Upgrade", "Connection", "Sec-WebSocket-Key", "Sec-WebSocket-Version")
+"""aiohttp fails with an internal error if they are not ASCII."""
+
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 
 
@@ -61,6 +64,9 @@ class RequestGuard:
             "same-origin",
         ):
             raise Forbidden("security.foreign_origin", field="Sec-Fetch-Site")
+        for name in WEBSOCKET_HEADERS:
+            if not request.headers.get(name, "").isascii():
+                raise InvalidInput("request.not_ascii", field=name)
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
             raise UnsupportedMediaType("request.compressed", field="Content-Encoding")
 

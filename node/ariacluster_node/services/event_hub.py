@@ -309,7 +309,7 @@ class EventHub:
             return
         status, stale = self._overviews.status(), self._replica.stale
         most = max(reader.top for reader in listening)
-        fastest = self._tasks.resources(self._fastest(most)) if most else []
+        fastest = list(self._tasks.resources(self._fastest(most))) if most else []
         fresh: dict[int, tuple[Summary, Encoded]] = {}
         for reader in listening:
             known = self._summaries.get(reader.top)

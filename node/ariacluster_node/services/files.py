@@ -12,6 +12,7 @@ from ariacluster.domain.locations import holders_of, locations_of, result_at, so
 from ariacluster.domain.task import Result, Task, TaskState, name_of
 from ariacluster.messages import message
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
+from ariacluster.protocol.response_budget import fitting
 from ariacluster.protocol.serializers import offline_message
 from ariacluster_node.ports.downloader import Detail, DetailFile, Downloader
 from ariacluster_node.ports.network import PeerClient, PeerResponse
@@ -212,7 +213,7 @@ class TaskFiles:
             complete=task.state is TaskState.COMPLETED,
             file_count=file_count,
             total_bytes=total_bytes,
-            files=files,
+            files=fitting(files),
         )
 
     async def _wait_for(self, task: Task, file: TaskFileResource, offset: int) -> int:

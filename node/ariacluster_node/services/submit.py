@@ -30,6 +30,7 @@ from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BatchResult
+from ariacluster.protocol.response_budget import ResponseBudget
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster.units import format_size
 from ariacluster_node.ports.system import Clock
@@ -44,6 +45,9 @@ CHUNK_SIZE = 200
 
 MAX_REQUEST_BYTES = 16 * 1024 * 1024
 """Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
+
+SHORT_ITEM_BYTES = 256
+"""Size of a task's result without explanations, at most."""
 
 EDIT_ATTEMPTS = 3
 """Attempts per edit: somebody else may change the same task meanwhile."""
@@ -94,7 +98,8 @@ class Submissions:
         self, creates: Sequence[TaskCreate], key: str | None, *, by_owner: bool = False
     ) -> BatchResult:
         """Submit several tasks; some may be refused. Committed when this returns. Of two duplicates, the first is accepted."""
-        return await self._submit_batch([(0, create) for create in creates], key, field="tasks", by_owner=by_owner)
+        result = await self._submit_batch([(0, create) for create in creates], key, field="tasks", by_owner=by_owner)
+        return _within_budget(result)
 
     async def import_list(self, request: ImportRequest, key: str | None) -> BatchResult:
         """Submit the tasks of a list or aria2 input file. `defaults` applies where the list has no value."""
@@ -116,7 +121,7 @@ class Submissions:
         result = await self._submit_batch(wanted, key, field="text")
         skipped = {entry.line: entry.skipped for entry in entries}
         results = [msgspec.structs.replace(item, skipped=skipped.get(item.line, [])) for item in result.results]
-        return msgspec.structs.replace(result, results=results)
+        return _within_budget(msgspec.structs.replace(result, results=results))
 
     async def edit(self, task_id: str, patch: TaskPatch) -> None:
         """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
@@ -150,7 +155,7 @@ class Submissions:
         results: list[BatchItem] = []
         submits: list[Submit] = []
         places: list[int] = []
-        room = MAX_REQUEST_BYTES
+        room, budget = MAX_REQUEST_BYTES, ResponseBudget()
         for position, (line, create) in enumerate(wanted):
             if position % CHUNK_SIZE == 0:
                 await asyncio.sleep(0)
@@ -162,6 +167,9 @@ class Submissions:
                 spec = await self._with_document(create) or self._spec(create)
                 submits.append(self._command(task_id, spec, create, key))
             except AriaClusterError as error:
+                if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
+                    reason = message("request.many_problems", problem=problem_of(error).detail)
+                    raise PayloadTooLarge(reason, field=field) from None
                 results.append(BatchItem(problem=problem_of(error), line=line))
                 continue
             room -= spec_size(spec)
@@ -278,6 +286,20 @@ class Submissions:
         clusters = (membership.cluster_id if membership else "", *table.merged_clusters)
         ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
         return next((known for known in ids if known in table.tasks or known in table.removed_ids), ids[0])
+
+
+def _within_budget(result: BatchResult) -> BatchResult:
+    """Leave out the explanations that don't fit into the response. The tasks are added, so each keeps its id or error code."""
+    budget = ResponseBudget(reserved=len(result.results) * SHORT_ITEM_BYTES)
+
+    def shorten(item: BatchItem) -> BatchItem:
+        problem = item.problem and msgspec.structs.replace(
+            item.problem, detail=item.problem.title, detail_code=None, field=None
+        )
+        return BatchItem(id=item.id, problem=problem, line=item.line)
+
+    results = [item if budget.admit(item) else shorten(item) for item in result.results]
+    return msgspec.structs.replace(result, results=results)
 
 
 def _request_hash(create: TaskCreate, key: str) -> int:

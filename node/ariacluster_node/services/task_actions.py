@@ -1,6 +1,6 @@
 """Actions on single tasks: edit, pause, move, relink, remove. Responses include the caller's own changes."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from secrets import token_hex
 
 import msgspec
@@ -125,10 +125,10 @@ class TaskActions:
         """Return the task as an API resource."""
         return self._resource(self.find(task_id), self._names(), self._candidates())
 
-    def resources(self, tasks: Iterable[Task]) -> list[TaskResource]:
-        """Return the tasks as API resources."""
+    def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
+        """Return the tasks as API resources, each created when it is read."""
         names, candidates = self._names(), self._candidates()
-        return [self._resource(task, names, candidates) for task in tasks]
+        return (self._resource(task, names, candidates) for task in tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,8 @@ import asyncio
 import secrets
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, InvalidInput
@@ -19,6 +20,7 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
+from ariacluster.protocol.response_budget import fitting
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.ports.system import Clock
 from ariacluster_node.services.node_actions import NodeActions
@@ -148,7 +150,8 @@ class TaskQuery:
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
 
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
-        """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`.
+        """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
+        fewer if they exceed the budget of a response.
 
         `sort` is one of `routes.SORTS`, reversed by a leading `-`. Raises `InvalidInput` for an unknown order or
         cursor, `Conflict` for an expired cursor.
@@ -164,10 +167,11 @@ class TaskQuery:
             token, _, at = cursor.partition(".")
             return self._next_page(selector, sort, token, _number(at) or 0, limit)
         seqs = await self._seqs(selector, sort)
-        if len(seqs) <= offset + limit:
-            return Page(self._rows(selector, seqs[offset:]), len(seqs), None)
-        snapshot = ListSnapshot(selector, sort, seqs, len(seqs))
-        return self._snapshot_page(self._store_snapshot(snapshot), snapshot, offset, limit)
+        rows, used = self._rows(selector, seqs[offset:], limit)
+        if offset + used >= len(seqs):
+            return Page(rows, len(seqs), None)
+        token = self._store_snapshot(ListSnapshot(selector, sort, seqs, len(seqs)))
+        return Page(rows, len(seqs), f"{token}.{offset + used}")
 
     # -- order of submission ------------------------------------------------------------------------------------
 
@@ -192,7 +196,8 @@ class TaskQuery:
             start = offset if cursor is None else bisect_right(seqs, cursor)
             chosen = list(seqs[start : start + limit])
             more = total > start + limit
-        return Page(self._rows(selector, chosen), total, str(chosen[-1]) if more and chosen else None)
+        rows, used = self._rows(selector, chosen, limit)
+        return Page(rows, total, str(chosen[used - 1]) if used and (more or used < len(chosen)) else None)
 
     # -- other orders -------------------------------------------------------------------------------------------
 
@@ -218,21 +223,18 @@ class TaskQuery:
         if (snapshot.selector, snapshot.sort) != (selector, sort):
             raise InvalidInput("request.cursor_query", field="cursor")
         self._snapshots[token] = (snapshot, now)
-        return self._snapshot_page(token, snapshot, at, limit)
+        rows, used = self._rows(selector, snapshot.seqs[at:], limit)
+        return Page(rows, snapshot.total, f"{token}.{at + used}" if at + used < len(snapshot.seqs) else None)
 
-    def _snapshot_page(self, token: str, snapshot: ListSnapshot, at: int, limit: int) -> Page:
-        """Return the next page. Later tasks take the place of those that are gone or no longer match."""
-        rows: list[TaskResource] = []
-        while at < len(snapshot.seqs) and len(rows) < limit:
-            part = snapshot.seqs[at : at + limit - len(rows)]
-            rows += self._rows(snapshot.selector, part)
-            at += len(part)
-        return Page(rows, snapshot.total, f"{token}.{at}" if at < len(snapshot.seqs) else None)
-
-    def _rows(self, selector: TaskSelector, seqs: Iterable[int]) -> list[TaskResource]:
+    def _rows(self, selector: TaskSelector, seqs: Sequence[int], limit: int) -> tuple[list[TaskResource], int]:
+        """Return the rows of a page, and how many of `seqs` it covers. Later tasks take the place of those that are gone or no
+        longer match."""
         table = self._replica.table
-        tasks = [table.tasks[task_id] for seq in seqs if (task_id := table.order.get(seq))]
-        return self._tasks.resources(task for task in tasks if selector.fits(task))
+        tasks = ((place, table.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := table.order.get(seq)))
+        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
+        rows = fitting(self._tasks.resources(chosen.values()))
+        is_full = len(rows) < len(chosen) or len(rows) == limit
+        return rows, list(chosen)[len(rows) - 1] + 1 if is_full else len(seqs)
 
     # -- selection ----------------------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from functools import partial
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.task import MAX_TEXT
+from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import quotas
 from ariacluster_node.api.aria2_rpc import json_rpc, xml_rpc
@@ -99,7 +100,7 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
 
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
-    caller = Caller(quotas.client_of(request.remote) or request.remote or "", time.monotonic(), may_change)
+    caller = Caller(client_of(request.remote), time.monotonic(), may_change)
     return Response(request.app[METHODS], caller, syntax, partial(quotas.take_body, request))
 
 

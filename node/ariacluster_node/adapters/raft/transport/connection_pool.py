@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection
 
 import structlog
 
+from ariacluster.protocol.quotas import oldest_of_greediest
 from ariacluster_node.adapters.raft.transport.connection import (
     MAX_NODE_ID_BYTES,
     VERSION,
@@ -35,7 +36,7 @@ CONGESTED_BYTES = 1024 * 1024
 """Four full batches. More would only delay later messages."""
 
 MAX_UNAUTHENTICATED = 64
-"""Accepted streams that are not authenticated yet; a handshake takes milliseconds."""
+"""Accepted streams that are not authenticated yet; a handshake takes milliseconds. Above it, the host with most loses one."""
 
 FIRST_RETRY_S = 0.2
 LAST_RETRY_S = 2.0
@@ -124,7 +125,7 @@ class PeerConnections:
             self._forget(link)
             return link
         while len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
-            oldest = next(iter(self._unauthenticated))
+            oldest = oldest_of_greediest({other: other.where for other in self._unauthenticated})
             self._log_once(oldest.where, "too many unauthenticated connections are open: the oldest ones are closed")
             self._forget(oldest)
         self._unauthenticated[link] = None

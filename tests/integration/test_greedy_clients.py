@@ -1,0 +1,190 @@
+"""One greedy client is refused alone, and no request gets a response of any size. Addresses on loopback stand for hosts."""
+
+import asyncio
+import contextlib
+import io
+import json
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from yarl import URL
+
+from ariacluster.domain.task import MAX_DOCUMENT
+from tests.integration.test_files import fetch
+from tests.support import nodes, origin
+from tests.support.demo import webapp
+from tests.support.processes import until
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+OTHER = "127.0.0.99"
+SIZE = 500_000_000
+BUDGET = 16_000_000
+JSON = {"Content-Type": "application/json"}
+LAST_BYTE = "Range: bytes=-1\r\n"
+
+
+class Site(NamedTuple):
+    """`task`: a download that the `holder` never completes. The web app follows the `other` node."""
+
+    holder: nodes.Node
+    other: nodes.Node
+    app_port: int
+    task: str
+
+
+class Host(contextlib.ExitStack):
+    """A client with its own address. Its connections stay open until the block ends."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__()
+        self._address = address
+
+    async def send(self, port: int, text: str = "") -> asyncio.StreamReader:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
+        self.callback(writer.close)
+        writer.write(text.encode())
+        return reader
+
+    async def ask(self, port: int, path: str, headers: str = "", method: str = "GET") -> int:
+        """Return the status, or 0 if the connection is closed."""
+        with contextlib.suppress(ConnectionError):
+            reader = await self.send(port, f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n")
+            return int((await reader.readline())[9:12] or 0)
+        return 0
+
+    async def flood(self, count: int, port: int, path: str, headers: str = "") -> list[int]:
+        statuses: list[int] = []
+        for _ in range(count // 20):
+            statuses += await asyncio.gather(*(self.ask(port, path, headers) for _ in range(20)))
+        return statuses
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
+    work = tmp_path_factory.mktemp("site")
+    async with origin.serving() as web, nodes.cluster(work / "nodes", 2) as cluster:
+        holder, other = cluster.nodes
+        url = web.url(f"/bytes/{SIZE}/film.mkv", rate=10_000)
+        _, task = await other.post("/tasks", {"url": url, "node": holder.name, "options": {"split": "1"}})
+
+        async def has_started() -> bool:
+            return (await fetch(other, f"/tasks/{task['id']}/files/1", "HEAD"))[0] == 200
+
+        async with webapp(work, f"http://{other.address}") as (app, _):
+            await until(has_started, "the file can be read", timeout=60)
+            yield Site(holder, other, int(app.rpartition(":")[2]), task["id"])
+
+
+async def check_others_are_served(site: Site) -> None:
+    with Host(OTHER) as host:
+        for node in (site.holder, site.other):
+            assert await host.ask(node.port, "/status") == 200
+        assert await host.ask(site.other.port, f"/tasks/{site.task}/files/1", LAST_BYTE) == 206
+        assert await host.ask(site.app_port, f"/ui/files/{site.task}/1", LAST_BYTE) == 206
+        assert await host.ask(site.app_port, "/") == 200
+    assert (await site.other.get("/status"))[0] == 200, "the command line has the same address as the web app"
+
+
+async def test_reader_of_many_files_in_the_web_app_is_refused_alone(site: Site) -> None:
+    path = f"/ui/files/{site.task}/1"
+    with Host("127.0.0.2") as greedy:
+        assert 0 < (await greedy.flood(400, site.app_port, path, LAST_BYTE)).count(206) < 100
+        await check_others_are_served(site)
+
+    async def is_served() -> bool:
+        with Host("127.0.0.2") as host:
+            return await host.ask(site.app_port, path, LAST_BYTE) == 206
+
+    await until(is_served, "closed connections count no longer", timeout=30)
+
+
+async def test_reader_of_many_relayed_files_is_refused_alone(site: Site) -> None:
+    with Host("127.0.0.3") as greedy:
+        statuses = await greedy.flood(400, site.other.port, f"/tasks/{site.task}/files/1", LAST_BYTE)
+        assert 0 < statuses.count(206) < 200
+        await check_others_are_served(site)
+
+
+async def test_loopback_has_only_its_share_of_the_api(site: Site) -> None:
+    with Host("127.0.0.4") as greedy:
+        assert 0 < (await greedy.flood(100, site.holder.port, "/events")).count(200) < 100
+        statuses = await greedy.flood(400, site.holder.port, f"/tasks/{site.task}/files/1", LAST_BYTE)
+        assert 0 < statuses.count(206) < 300
+        await check_others_are_served(site)
+
+
+async def test_silent_connections_do_not_push_out_those_of_others(site: Site) -> None:
+    for port in (site.holder.port, site.holder.port + 1, site.app_port):
+        with Host(OTHER) as other, Host("127.0.0.5") as greedy:
+            started = asyncio.get_running_loop().time()
+            waiting, readers = await other.send(port), []
+            for _ in range(290):
+                with contextlib.suppress(ConnectionError):
+                    readers.append(await greedy.send(port))
+
+            def closed(readers: list[asyncio.StreamReader]) -> int:
+                return sum(reader.at_eof() or reader.exception() is not None for reader in readers)
+
+            await until(lambda: 290 - len(readers) + closed(readers) > 30, "some are closed")  # noqa: B023
+            has_timed_out = asyncio.get_running_loop().time() - started > 3  # the limit of a Raft handshake
+            assert has_timed_out or not closed([waiting]), port
+
+
+async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
+    for path in ("/_nicegui_ws/socket.io/?EIO=4&transport=polling", "/settings"):
+
+        async def is_refused(path: str = path) -> bool:
+            with Host("127.0.0.6") as greedy:
+                statuses = await greedy.flood(40, site.app_port, path)
+            assert set(statuses) <= {200, 503}
+            return 503 in statuses
+
+        await until(is_refused, "there are too many sessions", timeout=60)
+        with Host(OTHER) as other:
+            assert await other.ask(site.app_port, path) == 200
+
+
+async def test_uploader_is_refused_alone(site: Site) -> None:
+    head = f"Content-Length: {MAX_DOCUMENT}\r\nExpect: 100-continue\r\n"
+    with Host("127.0.0.7") as greedy, Host(OTHER) as other:
+        assert [await greedy.ask(site.app_port, "/ui/uploads", head, "POST") for _ in range(3)] == [100, 100, 503]
+        assert await other.ask(site.app_port, "/ui/uploads", head, "POST") == 100
+
+
+async def test_huge_tasks_are_listed_on_several_pages(site: Site) -> None:
+    node, ids = site.other, []
+    for part in range(2):
+        tasks = [{"url": f"http://192.0.2.1/{part}-{n}/{'a' * 8_000}/f", "paused": True} for n in range(500)]
+        _, result = await node.call("POST", "/tasks/batch", json.dumps({"tasks": tasks}).encode(), JSON)
+        ids += [item["id"] for item in result["results"]]
+    async with aiohttp.ClientSession(f"http://{node.address}") as session:
+        for sort in ("created", "-created", "name"):
+            seen: list[str] = []
+            path: Any = f"/tasks?state=paused&limit=1000&sort={sort}"
+            while path:
+                async with session.get(path) as response:
+                    body = await response.read()
+                    path = URL(response.links["next"]["url"]).path_qs if response.links else None
+                assert len(body) <= BUDGET
+                seen += [task["id"] for task in json.loads(body)]
+            assert sorted(seen) == sorted(ids), sort
+    with Host("127.0.0.8") as greedy, Host(OTHER) as other:
+        statuses = [await greedy.ask(node.port, "/tasks?limit=1000") for _ in range(6)]
+        assert statuses[::5] == [200, 503], "responses that it doesn't read count against its share"
+        assert await other.ask(node.port, "/tasks?limit=1000") == 200
+
+
+async def test_errors_do_not_repeat_a_huge_request(site: Site) -> None:
+    links = "".join(f"http://192.0.2.1/{number}\n" for number in range(500))
+    async with aiohttp.ClientSession(f"http://{site.other.address}") as session:
+        for path, body in (
+            ("/tasks/import", {"text": links, "defaults": {"options": {"x" * 100_000: "1"}}}),
+            ("/tasks", {"x" * 10_000_000: 1}),
+        ):
+            async with session.post(path, data=io.BytesIO(json.dumps(body).encode()), headers=JSON) as response:
+                assert len(await response.read()) <= BUDGET, path
+                assert response.status < 500
