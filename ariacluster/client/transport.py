@@ -87,6 +87,9 @@ ADDRESS_DELAY_S = 0.25
 
 READ_SIZE = 65_536
 
+MAX_RESPONSE_BYTES = 64 * 1024 * 1024
+"""Limit of a response that is not a file. A page of the largest tasks has half of that."""
+
 STREAM_TIMEOUT_S = 90.0
 """Seconds without data after which a file transfer fails. The transfer may take hours."""
 
@@ -373,8 +376,12 @@ async def _read_body(http: h11.Connection, reader: asyncio.StreamReader) -> Asyn
 async def _read_all(answer: Stream) -> Response:
     headers = answer.headers
     kind = headers.get("content-type", "").partition(";")[0].strip().lower()
-    body = b"".join([block async for block in answer.blocks])
-    return Response(answer.status, kind, body, headers.get("x-total-count", ""), headers.get("link", ""))
+    body = bytearray()
+    async for block in answer.blocks:
+        body += block
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise h11.RemoteProtocolError("response too large")
+    return Response(answer.status, kind, bytes(body), headers.get("x-total-count", ""), headers.get("link", ""))
 
 
 TIMED_OUT = "client.timed_out"

@@ -256,3 +256,15 @@ async def _refused(client: NodeClient) -> AriaClusterError:
     with pytest.raises(AriaClusterError) as caught:
         await client.status()
     return caught.value
+
+
+async def test_response_above_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + bytes(2_000))
+
+    monkeypatch.setattr(transport, "MAX_RESPONSE_BYTES", 1_000)
+    async with await asyncio.start_server(respond, "127.0.0.1") as server:
+        with pytest.raises(NotReached):
+            await transport.Transport(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", 10).call("GET", "/")

@@ -26,6 +26,8 @@ from ariacluster.protocol import routes
 TIMEOUT_S = 0.5
 """Seconds for a request, including DNS: completion must feel instant."""
 
+MAX_RESPONSE_BYTES = 16 * 1024 * 1024
+
 MAX_ITEMS = 200
 """Number of tasks offered, the latest ones."""
 
@@ -78,7 +80,7 @@ def _get(url: str, path: str) -> Any:
     try:
         connection.request("GET", parts.path + path, headers={"Accept": "application/json"})
         answer = connection.getresponse()
-        return json.loads(answer.read()) if answer.status == 200 else None
+        return json.loads(answer.read(MAX_RESPONSE_BYTES)) if answer.status == 200 else None
     finally:
         connection.close()
 

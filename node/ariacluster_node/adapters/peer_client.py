@@ -105,7 +105,9 @@ class HttpPeerClient:
         connector = aiohttp.TCPConnector(limit=0)
         # The other node checks the names that browsers use for it; a person may know it under another one.
         headers = {"Accept-Encoding": "identity", "Host": "localhost"}
-        self._session = aiohttp.ClientSession(connector=connector, headers=headers, response_class=_Response)
+        self._session = aiohttp.ClientSession(
+            connector=connector, headers=headers, response_class=_Response, auto_decompress=False
+        )
 
     async def stop(self) -> None:
         if self._session is not None:
