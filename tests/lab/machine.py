@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 
 SUBNET = "10.77.0"
 ULA = "fd77:77:77:77"
-MARK = "LAB_OF_HOST"
+MARK = "LC_LAB_OF_HOST"
 """Environment variable of all processes on a host, with the lab's folder and the host's name."""
 
 _OWN = Path("/proc/self/ns")

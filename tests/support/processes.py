@@ -21,7 +21,8 @@ import psutil
 
 T = TypeVar("T")
 
-_MARK = "TESTS_OF_ARIACLUSTER"
+_MARK = "LC_TESTS_OF_ARIACLUSTER"
+"""A node passes few variables on to its children. Those of the locale are among them."""
 _RUN = uuid.uuid4().hex
 _POLL_S = 0.01
 _LONGEST_POLL_S = 0.1

@@ -1,25 +1,43 @@
-"""Send messages with Apprise, in a process that ends afterwards: the library blocks, and would never give its memory back.
+"""Send messages to webhooks, and with Apprise to its own schemes. Both happen in a process that ends afterwards: Apprise
+blocks, and would never give its memory back.
 
 The process writes one line of JSON when it is ready, and one for each request: the error, or an empty string.
 """
 
 import asyncio
+import base64
+import io
 import json
 import logging
 import os
-import re
+import socket
+import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
+from urllib.parse import unquote_to_bytes
+
+import aiohttp
+import certifi
+from yarl import URL
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_local
+from ariacluster_node.child_environment import child_environment
 from ariacluster_node.ports.network import SendMessage
 
 TIMEOUT_S = 60.0
 """For the start of the process, and for each message."""
+
+WEBHOOK_TIMEOUT = aiohttp.ClientTimeout(total=10.0)
+"""Seconds, including redirects."""
+
+MAX_RESPONSE_BYTES = 1024 * 1024
+"""Limit of the headers and SMTP replies that Apprise reads for one message."""
+
+TITLE = "Aria Cluster"
 
 ALLOW_LOCAL = "--allow-local"
 
@@ -41,7 +59,9 @@ class AppriseSender:
         async with self._one_process:
             pipe = asyncio.subprocess.PIPE
             try:
-                process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe)
+                process = await asyncio.create_subprocess_exec(
+                    *self._command, stdin=pipe, stdout=pipe, env=child_environment()
+                )
             except OSError as error:
                 raise Unavailable(message("notify.no_start", error=error.strerror)) from None
             try:
@@ -69,6 +89,49 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     await process.wait()
 
 
+async def _post(url: str, text: str) -> bool:
+    """Post the text to exactly this URL, in the format of Apprise's `json://`. Return whether it was accepted."""
+    body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
+    tls = ssl.create_default_context()
+    tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())  # as Apprise does
+    target, headers = URL(url, encoded=url.isascii()), {}
+    if "@" in target.raw_authority:  # aiohttp would accept only Latin-1
+        login = unquote_to_bytes(f"{target.raw_user or ''}:{target.raw_password or ''}")
+        headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+    async with (
+        # `trust_env` is for the proxies: `child_environment` has no `.netrc`.
+        aiohttp.ClientSession(trust_env=True, auto_decompress=False, requote_redirect_url=False) as session,
+        session.post(target.with_user(None), json=body, headers=headers, ssl=tls, timeout=WEBHOOK_TIMEOUT) as response,
+    ):
+        return 200 <= response.status < 300
+
+
+class _ResponseLimit:
+    """Keeps Apprise from reading the bodies of responses, or more than `left` bytes of the rest. It has no option for that."""
+
+    def __init__(self) -> None:
+        from requests.adapters import HTTPAdapter
+
+        self.left = MAX_RESPONSE_BYTES
+        build_response, read_into = HTTPAdapter.build_response, socket.SocketIO.readinto
+
+        def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
+            response = build_response(adapter, request, raw)
+            raw.close()
+            response.raw = io.BytesIO()
+            return response
+
+        def read_limited(file: socket.SocketIO, buffer: Any) -> int | None:
+            if self.left <= 0:
+                raise ConnectionAbortedError
+            count = read_into(file, buffer)
+            self.left -= count or 0
+            return count
+
+        HTTPAdapter.build_response = without_body  # type: ignore[method-assign, assignment]
+        socket.SocketIO.readinto = read_limited  # type: ignore[method-assign, assignment]
+
+
 def _serve(*, allow_local: bool) -> None:
     import apprise
 
@@ -80,15 +143,27 @@ def _serve(*, allow_local: bool) -> None:
             refused.append(message("notify.local", flag=ALLOW_LOCAL))
             raise PermissionError
 
+    def deliver(url: str, text: str) -> bool:
+        if url.startswith(("http://", "https://")):
+            return asyncio.run(_post(url, text))
+        targets = apprise.Apprise()
+        if not targets.add([url]):  # in a list, or Apprise would split it at commas
+            raise ValueError
+        return bool(targets.notify(text, title=TITLE, body_format=apprise.NotifyFormat.TEXT))
+
     def send(url: str, text: str) -> str:
         refused.clear()
-        targets = apprise.Apprise()
-        if not targets.add([re.sub("^http", "json", url)]):  # in a list, or Apprise would split it at commas
+        limit.left = MAX_RESPONSE_BYTES
+        try:
+            if deliver(url, text):
+                return ""
+        except (aiohttp.ClientError, OSError):
+            pass
+        except ValueError:
             return "notify.incomplete"
-        if targets.notify(text, title="Aria Cluster", body_format=apprise.NotifyFormat.TEXT):
-            return ""
         return refused[0] if refused else "notify.unreachable"
 
+    limit = _ResponseLimit()
     logging.disable()  # Apprise logs parts of URLs
     if not allow_local:
         sys.addaudithook(refuse_local)

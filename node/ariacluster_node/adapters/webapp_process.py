@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 import structlog
 
+from ariacluster_node.child_environment import child_environment
+
 log = structlog.get_logger()
 
 PACKAGE = "ariacluster_ui"
@@ -77,6 +79,7 @@ class WebApp:
                 stdin=asyncio.subprocess.PIPE,  # it ends when this closes, so also when the node is killed
                 stdout=asyncio.subprocess.DEVNULL,
                 stderr=asyncio.subprocess.PIPE,
+                env=child_environment(),
                 pass_fds=[self._listener.fileno()],
                 process_group=0,  # Ctrl-C in a terminal is for the node, which ends it
             )

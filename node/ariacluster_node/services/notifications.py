@@ -42,7 +42,7 @@ MAX_RETRY_S = 900.0
 def check_target(url: str) -> None:
     """Raise `InvalidInput` unless notifications may be sent to this URL."""
     scheme, _, rest = url.partition("://")
-    options = unquote(rest).partition("?")[2].lower()
+    options = "" if scheme.startswith("http") else unquote(rest).partition("?")[2].lower()
     if scheme not in SCHEMES or not rest or rest.startswith("*") or any(name in options for name in FILE_OPTIONS):
         raise InvalidInput("input.notify", field="notify")
 

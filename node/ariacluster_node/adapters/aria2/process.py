@@ -17,6 +17,7 @@ from ariacluster_node.adapters.aria2.binary import Program
 from ariacluster_node.adapters.aria2.command_line import CA_BUNDLE, Aria2Flags, command_line
 from ariacluster_node.adapters.aria2.response_log import PIPE_BYTES, ResponseLog, open_pipe
 from ariacluster_node.adapters.aria2.rpc import Refused, Rpc
+from ariacluster_node.child_environment import child_environment
 
 log = structlog.get_logger()
 
@@ -191,6 +192,7 @@ async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log_end,
                 stderr=errors,
+                env=child_environment(),
                 process_group=0,  # Ctrl-C goes to the node only, which stops aria2c last
             )
         except OSError as error:

@@ -1,0 +1,21 @@
+"""The environment of the programs that a node starts.
+
+They act for anybody on the network, so they must not find the logins of the node's owner.
+"""
+
+import os
+import site
+
+KEPT = frozenset(
+    {"PATH", "LANG", "LANGUAGE", "TZ", "TZDIR", "TMPDIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"}
+    | {f"{name}_PROXY" for name in ("HTTP", "HTTPS", "FTP", "ALL", "NO")}
+)
+
+KEPT_PREFIXES = ("LC_", "PYTHON", "LD_", "DYLD_", "SSL_CERT_", "OPENSSL_", "GNUTLS_")
+
+
+def child_environment() -> dict[str, str]:
+    """Return the variables for language, time, libraries, certificates and proxies, and an empty home folder."""
+    kept = {name: value for name, value in os.environ.items() if name.upper() in KEPT or name.startswith(KEPT_PREFIXES)}
+    # Without `HOME`, programs look the folder up. Python must still find the packages that are installed there.
+    return kept | {"HOME": os.devnull, "PYTHONUSERBASE": site.getuserbase()}
