@@ -201,11 +201,12 @@ class Retry(msgspec.Struct, frozen=True, tag="retry"):
 
 class Relink(msgspec.Struct, frozen=True, tag="relink"):
     """Replace the links of a task with links to the same file, and retry it. Partial data is kept. `headers` None: keep
-    the current headers."""
+    the current headers. `expected_hash`: see `Edit`; 0 for any spec."""
 
     task: str
     urls: tuple[str, ...]
     headers: tuple[str, ...] | None = None
+    expected_hash: int = 0
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):

@@ -1,7 +1,7 @@
-"""Find and redact the secrets of a task: headers, passwords, and passwords in links.
+"""Find the secrets of a task: headers, passwords, and the passwords, tokens and passkeys in its links.
 
-The replicated state holds each secret encrypted, in the place where it was submitted. This module knows the places and
-their names; the node's credential store encrypts.
+`_map_named_secrets` alone decides what is secret. A secret is hidden from readers, is stored encrypted in the place where it
+was submitted, and goes only to the servers and by the route that it was entered with. The node's credential store encrypts.
 """
 
 import re
@@ -9,44 +9,36 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.url_parser import decoded, lower, split
+from ariacluster.messages import message
 
 Change = Callable[[str], str]
 
-PASSWORD_OF_THE_LINK = "password of the link"
+NamedChange = Callable[[str, str], str]
+"""Gets the name and the text of a secret, and returns its replacement."""
+
+MARK = "~"
+"""Prefix of an encrypted secret. Any text that looks encrypted is a secret, so encryption doesn't change their places."""
+
+_ENCRYPTED = re.compile(MARK + "[A-Za-z0-9_-]{14,}+")
 
 _URL_IN_TEXT = re.compile(r'\b[A-Za-z][A-Za-z0-9+.-]{0,15}:(?://|\?)[^\s"\\]+')
 
-_USER = re.compile(r"(?<=://)[^/?#@:]+(?=[:@])")
+_LOGIN = re.compile(r"\A((?:[A-Za-z][A-Za-z0-9+.-]*+:)?//|)([^/?#]*)@")
 
-_QUERY_FIELD = re.compile(r"(?<=[?&;])([^=&;#]+)=([^&;#]+)")
+_LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z]++://)?)([^/]*)@")
+"""aria2 also accepts proxies without a scheme."""
+
+_QUERY_FIELD = re.compile(r"(?<=[?&;])([^=&;#?]++)=([^&;#]+)")
 
 _SECRET_NAME = re.compile("token|sig|key|pass|pwd|auth|secret|cred|session|policy", re.IGNORECASE)
 """Parts of the names of query fields in signed links."""
 
-_PASSKEY = re.compile("(%2F|%3D|/|=)[A-Za-z0-9]{16,}", re.IGNORECASE)
+_PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
 """The user's passkey in the URL of a private tracker."""
-
-_LOGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*://)([^/?#@:]*):([^/?#]*)@")
-"""The same for a text that is one URL; only `url_parser.split` knows where its login ends."""
-
-_LOGIN_OF_PROXY = re.compile(r"((?:[A-Za-z]+://)?)([^/?#@:]*):([^/?#]*)@")
-"""aria2 also accepts proxies without a scheme."""
-
-
-def secret_fields(spec: TaskSpec) -> list[str]:
-    """Return the names of the secrets, without duplicates: `header Cookie`, `http-passwd`, `password of the link`."""
-    found: list[str] = []
-
-    def collect(name: str, secret: str) -> str:
-        found.append(name)
-        return secret
-
-    _map_named_secrets(spec, collect)
-    return list(dict.fromkeys(found))
-
 
 PUBLIC_HEADERS = frozenset(
     {"accept", "accept-language", "accept-encoding", "cache-control", "dnt", "pragma", "range", "referer", "user-agent"}
@@ -56,23 +48,152 @@ PUBLIC_HEADERS = frozenset(
 LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"})
 
 ROUTE_OPTIONS = frozenset(
-    {
-        "all-proxy",
-        "http-proxy",
-        "https-proxy",
-        "ftp-proxy",
-        "no-proxy",
-        "proxy-method",
-        "check-certificate",
-        "bt-tracker",
-    }
+    {"all-proxy", "http-proxy", "https-proxy", "ftp-proxy", "no-proxy", "ssh-host-key-md", "bt-tracker"}
 )
-"""Options that decide which other machines can read a request."""
+"""Options that decide which other machines can read a request. Tasks can't set `check-certificate`."""
+
+ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host"})
+"""Headers with which a proxy, or a server of several sites, chooses who gets a request."""
 
 
-def is_public_header(header: str) -> bool:
-    """Return whether `Name: value` may be sent to any server."""
-    return lower(header.partition(":")[0].strip()) in PUBLIC_HEADERS
+# -- what is secret ---------------------------------------------------------------------------------------------
+
+
+def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
+    if not (spec.headers or spec.options) and not any("@" in url or "?" in url for url in spec.urls):
+        return spec  # the common case
+    urls = tuple(_url(url, change) for url in spec.urls)
+    headers = tuple(_header(header, change) for header in spec.headers)
+    options = {key: _option(key, value, change) for key, value in spec.options.items()}
+    if urls == spec.urls and headers == spec.headers and options == spec.options:
+        return spec
+    return msgspec.structs.replace(spec, urls=urls, headers=headers, options=options)
+
+
+def _option(key: str, value: str, change: NamedChange) -> str:
+    if key == "header":
+        return _header(value, change)
+    if key.endswith("-passwd") or (key.endswith("-user") and _is_token(value)):
+        return change(key, value)
+    if key.endswith("-proxy"):
+        return _login(value, change, key, _LOGIN_OF_PROXY)
+    if key == "referer":
+        return _url(value, change, key)
+    if key in ("bt-tracker", "bt-exclude-tracker"):
+        return ",".join(_tracker(url, change) for url in value.split(","))
+    return value
+
+
+def _header(header: str, change: NamedChange) -> str:
+    name, colon, value = header.partition(":")
+    if not colon:
+        return change("header", header)
+    if _name_of(header) not in PUBLIC_HEADERS or is_encrypted(value.strip()):
+        return f"{name}: {change(f'header {name}', value.strip())}"
+    return f"{name}: {_url(value.strip(), change, 'referer')}" if _name_of(header) == "referer" else header
+
+
+def _url(url: str, change: NamedChange, owner: str = "the link", *, is_nested: bool = False) -> str:
+    def field(found: re.Match[str]) -> str:
+        name, value = found.groups()
+        if name in ("xt", "dn"):  # of a magnet link
+            return found[0]
+        if name.partition(".")[0] == "tr" and not is_nested:
+            return f"{name}={_tracker(value, change)}"
+        is_secret = _SECRET_NAME.search(name) or _is_token(decoded(value)) or (not is_nested and _wraps_secret(value))
+        return f"{name}={change(f'token of {owner}', value)}" if is_secret else found[0]
+
+    start, mark, query = url.partition("?")
+    if "@" in start and not lower(start).startswith("magnet:"):
+        start = _login(start, change, owner, _LOGIN)
+    return start + _QUERY_FIELD.sub(field, mark + query) if query else start + mark
+
+
+def _login(url: str, change: NamedChange, owner: str, pattern: re.Pattern[str]) -> str:
+    if (found := pattern.match(url)) is None:
+        return url
+    user, colon, password = found[2].partition(":")
+    user = change(f"token of {owner}", user) if _is_token(user) else user
+    password = change(f"password of {owner}", password) if colon else ""
+    return f"{found[1]}{user}{colon}{password}@{url[found.end() :]}"
+
+
+def _tracker(url: str, change: NamedChange) -> str:
+    """`url` may be percent-encoded. If it has other secrets than passkeys, all of it is secret."""
+    name = "passkey of a tracker"
+    if is_encrypted(url) or _wraps_secret(_PASSKEY.sub(r"\1***", url)):
+        return change(name, url)
+    return _PASSKEY.sub(lambda found: found[1] + change(name, found[2]), url)
+
+
+def _wraps_secret(text: str) -> bool:
+    """Return whether the text is a link with a secret, which may be percent-encoded."""
+    link = decoded(text)
+    return "/" in link and _url(link, _hide, is_nested=True) != link
+
+
+def _is_token(text: str) -> bool:
+    return has_token(text) or is_encrypted(text)
+
+
+def _name_of(header: str) -> str:
+    return lower(header.partition(":")[0].strip())
+
+
+def is_encrypted(text: str) -> bool:
+    """Return whether the text has the form of an encrypted secret."""
+    return _ENCRYPTED.fullmatch(text) is not None
+
+
+def map_secrets(spec: TaskSpec, change: Change) -> TaskSpec:
+    """Return the spec with `change` applied to every secret; the same object if it has none."""
+    return _map_named_secrets(spec, lambda _, secret: change(secret))
+
+
+def _secrets_of(spec: TaskSpec) -> list[tuple[str, str]]:
+    found: list[tuple[str, str]] = []
+
+    def collect(name: str, secret: str) -> str:
+        found.append((name, secret))
+        return secret
+
+    _map_named_secrets(spec, collect)
+    return found
+
+
+# -- what readers see -------------------------------------------------------------------------------------------
+
+
+def _hide(_name: str, _secret: str) -> str:
+    return "***"
+
+
+def secret_fields(spec: TaskSpec) -> list[str]:
+    """Return the names of the secrets, without duplicates: `header Cookie`, `http-passwd`, `password of the link`."""
+    return list(dict.fromkeys(name for name, _ in _secrets_of(spec)))
+
+
+def display_option(option: str, value: str) -> str:
+    """Return the value of an option with its secrets redacted."""
+    return _option(option, value, _hide)
+
+
+def redact_url(url: str) -> str:
+    """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
+    return _url(url, _hide) if "@" in url or "?" in url else url
+
+
+def redact_tracker(url: str) -> str:
+    """Return the URL of a tracker without its secrets."""
+    return _tracker(redact_url(url), _hide)
+
+
+def redact_message(text: str) -> str:
+    """Return the text with its links redacted."""
+    return _URL_IN_TEXT.sub(lambda found: redact_url(found[0]), text) if ":" in text else text
+
+
+# -- who gets the secrets ---------------------------------------------------------------------------------------
 
 
 def is_trusted(url: str, given: Sequence[str]) -> bool:
@@ -81,10 +202,11 @@ def is_trusted(url: str, given: Sequence[str]) -> bool:
     if url in given:
         return True
     target = split(url)
+    servers = [(target.scheme, target.port)]
+    if target.scheme == "https":
+        servers += [("http", target.port), ("http", 80 if target.port == 443 else target.port)]
     return bool(target.host) and any(
-        target.host == known.host
-        and (target.scheme, target.port) in ((known.scheme, known.port), ("https", known.port), ("https", 443))
-        for known in map(split, given)
+        target.host == known.host and (known.scheme, known.port) in servers for known in map(split, given)
     )
 
 
@@ -93,109 +215,55 @@ def with_links(spec: TaskSpec, urls: Sequence[str]) -> TaskSpec:
     its secrets, as a browser's request does after a redirect."""
     if all(is_trusted(url, spec.urls) for url in urls):
         return msgspec.structs.replace(spec, urls=tuple(urls))
-    headers = tuple(filter(is_public_header, spec.headers))
-    return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=public_options(spec.options))
+    headers, options = public_headers(spec.headers), public_options(spec.options)
+    return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=options)
+
+
+def public_headers(headers: Sequence[str]) -> tuple[str, ...]:
+    """Return the headers as any server may get them."""
+    public = []
+    for header in headers:
+        name, _, value = header.partition(":")
+        if not _secrets_of(TaskSpec(urls=(), headers=(header,))):
+            public.append(header)
+        elif _name_of(header) == "referer":
+            public.append(f"{name}: {public_link(value.strip())}")
+    return tuple(public)
 
 
 def public_options(options: Mapping[str, str]) -> dict[str, str]:
-    """Return the options without those that send a secret to servers."""
-    return {
-        key: value
-        for key, value in options.items()
-        if key not in LOGIN_OPTIONS and (key != "header" or is_public_header(value))
-    }
+    """Return the options as they apply to any server. Proxies and trackers keep their own secrets."""
+    public = {key: value for key, value in options.items() if key not in LOGIN_OPTIONS and key != "header"}
+    if "header" in options and (headers := public_headers([options["header"]])):
+        public["header"] = headers[0]
+    if "referer" in options:
+        public["referer"] = public_link(options["referer"])
+    return public
 
 
-def server_secrets(spec: TaskSpec) -> list[str]:
-    """Return the names of the secrets that are meant for the task's servers; see `secret_fields`."""
-    return [
-        name
-        for name in secret_fields(spec)
-        if "-proxy" not in name and not is_public_header(name.removeprefix("header "))
-    ]
+def public_link(url: str) -> str:
+    """Return the link as a referer for any server: without login and query if it has secrets. Servers that check the referer
+    need only the site."""
+    return _LOGIN.sub(r"\1", url.partition("?")[0]) if secret_fields(TaskSpec(urls=(url,))) else url
 
 
-def changes_route(new: Mapping[str, str], old: Mapping[str, str]) -> bool:
-    """Return whether machines that could not read the task's requests before can do so with the new options."""
-    if "no-proxy" in old and "no-proxy" not in new and any(key.endswith("-proxy") for key in new):
-        return True
-    return any(new[key] not in ("", "true", old.get(key)) for key in ROUTE_OPTIONS & new.keys())
+def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
+    """Raise `InvalidInput` if `new` has secrets of `old` that others could read there: somebody else may have entered them.
+
+    `entered`: the links, headers and options that the request itself contains. All three are decrypted.
+    """
+    if _route_of(new) == _route_of(old):
+        return
+    names = {name for name, _ in set(_secrets_of(new)) - set(_secrets_of(entered))}
+    if new.document is not None and new.document.has_secrets:
+        names.add(f"links in the {new.document.kind}")
+    if names:
+        raise InvalidInput(message("input.exposed_secrets", secrets=", ".join(sorted(names))), field="options")
 
 
-def map_secrets(spec: TaskSpec, change: Change) -> TaskSpec:
-    """Return the spec with `change` applied to every secret; the same object if it has none."""
-    return _map_named_secrets(spec, lambda _, secret: change(secret))
-
-
-def display_option(option: str, value: str) -> str:
-    """Return the value of an option with its secrets redacted."""
-    if option == "bt-tracker":
-        return redact_tracker(value)
-    return _option(option, value, lambda _, secret: "***")
-
-
-def redact_url(url: str) -> str:
-    """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
-    if "@" in url:
-        url = _USER.sub(lambda found: "***" if has_token(found[0]) else found[0], url, count=1)
-        url = _url(url, lambda _, secret: "***" if secret else secret)
-    return _QUERY_FIELD.sub(_redact_field, url) if "?" in url else url
-
-
-def _redact_field(found: re.Match[str]) -> str:
-    name, value = found.groups()
-    if name in ("xt", "dn"):  # of a magnet link
-        return found[0]
-    if name.partition(".")[0] == "tr":
-        return f"{name}={redact_tracker(value)}"
-    return f"{name}=***" if _SECRET_NAME.search(name) or has_token(decoded(value)) else found[0]
-
-
-def redact_tracker(url: str) -> str:
-    """Return the URL of a tracker without the passkey."""
-    return _PASSKEY.sub(r"\1***", url)
-
-
-def redact_message(text: str) -> str:
-    """Return the text with its links redacted."""
-    return _URL_IN_TEXT.sub(lambda found: redact_url(found[0]), text) if ":" in text else text
-
-
-def _map_named_secrets(spec: TaskSpec, change: Callable[[str, str], str]) -> TaskSpec:
-    if not (spec.headers or spec.options) and "@" not in "\n".join(spec.urls):
-        return spec  # the common case
-    urls = tuple(_url(url, change) for url in spec.urls) if any("@" in url for url in spec.urls) else spec.urls
-    headers = tuple(_header(header, change) for header in spec.headers)
-    options = spec.options
-    if any(map(_may_hold_secret, options)):
-        options = {key: _option(key, value, change) for key, value in options.items()}
-    if urls == spec.urls and headers == spec.headers and options == spec.options:
-        return spec
-    return msgspec.structs.replace(spec, urls=urls, headers=headers, options=options)
-
-
-def _may_hold_secret(key: str) -> bool:
-    return key == "header" or key.endswith(("-passwd", "-proxy"))
-
-
-def _option(key: str, value: str, change: Callable[[str, str], str]) -> str:
-    if key == "header":
-        return _header(value, change)
-    if key.endswith("-passwd"):
-        return change(key, value)
-    if key.endswith("-proxy"):
-        return _url(value, lambda _, secret: change(f"password of {key}", secret), _LOGIN_OF_PROXY)
-    return value
-
-
-def _header(header: str, change: Callable[[str, str], str]) -> str:
-    name, colon, value = header.partition(":")
-    return f"{name}: {change(f'header {name}', value.strip())}" if colon else change("header", header)
-
-
-def _url(url: str, change: Callable[[str, str], str], login: re.Pattern[str] = _LOGIN) -> str:
-    found = login.match(url)
-    if found is None:
-        return url
-    scheme, user, password = found.groups()
-    return f"{scheme}{user}:{change(PASSWORD_OF_THE_LINK, password)}@{url[found.end() :]}"
+def _route_of(spec: TaskSpec) -> tuple[dict[str, str], list[str]]:
+    headers = (*spec.headers, spec.options.get("header", ""))
+    return (
+        {key: value for key, value in spec.options.items() if key in ROUTE_OPTIONS and value},
+        [f"{_name_of(line)}:{line.partition(':')[2].strip()}" for line in headers if _name_of(line) in ROUTE_HEADERS],
+    )

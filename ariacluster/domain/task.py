@@ -24,7 +24,7 @@ class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     """An uploaded torrent or Metalink.
 
     `kind`: `torrent` or `metalink`. `digest`: SHA-256 in hex, by which nodes fetch it. `size`: bytes of the selected
-    files, 0 if unknown. `info_hash`: of a torrent, in hex.
+    files, 0 if unknown. `info_hash`: of a torrent, in hex. `has_secrets`: its links contain passkeys, tokens or passwords.
     """
 
     kind: str
@@ -32,6 +32,7 @@ class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     name: str
     size: int = 0
     info_hash: str = ""
+    has_secrets: bool = False
 
     @property
     def link(self) -> str:

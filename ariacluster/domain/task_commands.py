@@ -284,6 +284,8 @@ def _relink(state: StateStore, command: Relink, at: int) -> Outcome:
         return task
     if task.spec.copy_of is not None:
         return Refusal("conflict", "file_error.copy_fixed")
+    if command.expected_hash not in (0, spec_hash(task.spec)):
+        return Refusal("conflict", message("refused.edited", id=command.task))
     spec = msgspec.structs.replace(credentials.with_links(task.spec, command.urls), document=None)
     if command.headers is not None:
         spec = msgspec.structs.replace(spec, headers=command.headers)

@@ -173,7 +173,9 @@ def validate_size(spec: TaskSpec) -> None:
 def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
     """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
     validate_size(stored)
-    if origins_of(stored) != origins_of(request) or identities(stored) != identities(request):
+    # The query of a link may have encrypted tokens.
+    files = [{link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request)]
+    if origins_of(stored) != origins_of(request) or files[0] != files[1]:
         raise InvalidInput(
             "input.ambiguous_login",
             field="url",

@@ -15,6 +15,8 @@ import structlog
 from structlog.tracebacks import ExceptionDictTransformer
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from ariacluster.domain.credentials import redact_message
+
 QUIET = ("aiohttp.access", "zeroconf", "asyncio", "pysyncobj")
 """Libraries of which only warnings and errors are logged."""
 
@@ -132,7 +134,7 @@ def _add_bound_fields(_logger: WrappedLogger, _method: str, event: EventDict) ->
 
 
 def _hide_secrets(_logger: WrappedLogger, _method: str, line: EventDict | str) -> str:
-    text = str(line)
+    text = redact_message(str(line))
     if "@" in text:
         text = _LOGIN.sub(rf"\g<1>{HIDDEN}", text)
     lower = text.lower()

@@ -1,9 +1,14 @@
 """The secrets in a task, and their names."""
 
+import base64
+from contextlib import nullcontext
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from ariacluster.domain.credentials import (
-    changes_route,
+    check_inherited,
     display_option,
     is_trusted,
     map_secrets,
@@ -12,6 +17,7 @@ from ariacluster.domain.credentials import (
     secret_fields,
     with_links,
 )
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TaskSpec
 
 FULL = TaskSpec(
@@ -69,6 +75,9 @@ def test_spec_without_secrets_is_returned_unchanged(url: str) -> None:
         ("https://ghp_0123456789abcdefghij@one/f", "https://***@one/f"),
         ("https://ghp_0123456789abcdefghij:x@one/f", "https://***:***@one/f"),
         ("ftp://ada@one/f", "ftp://ada@one/f"),
+        ("ftp://ada@example.org:word@one/f", "ftp://ada@example.org:***@one/f"),
+        ("http://one/f?next=https%3A%2F%2Ftwo%2Fg%3Ftoken%3Da&x=1", "http://one/f?next=***&x=1"),
+        ("magnet:?dn=a&tr=http%3A%2F%2Ft%2Fannounce%3Fpasskey%3Dab", "magnet:?dn=a&tr=***"),
         (
             "magnet:?xt=urn:btih:0123456789abcdef0123456789abcdef01234567&dn=a&tr=http%3A%2F%2Ft%2F0123456789abcdef%2Fannounce",
             "magnet:?xt=urn:btih:0123456789abcdef0123456789abcdef01234567&dn=a&tr=http%3A%2F%2Ft%2F***%2Fannounce",
@@ -100,6 +109,8 @@ def test_options_are_shown_without_secrets() -> None:
         ("http://two:8080/g", True),
         ("http://one:8080/f", False),
         ("https://one:8443/f", False),
+        ("https://two:8080/f", True),
+        ("https://two/f", False),
         ("ftp://one/f", False),
         ("http://two/f", False),
         ("http://two.one/f", False),
@@ -127,11 +138,46 @@ def test_secrets_only_apply_to_the_same_server(url: str, trusted: bool) -> None:
         ({}, {"all-proxy": "http://evil"}, True),
         ({"all-proxy": "http://good"}, {"all-proxy": "http://evil"}, True),
         ({"all-proxy": "http://good", "no-proxy": "one"}, {"all-proxy": "http://good"}, True),
-        ({}, {"check-certificate": "false"}, True),
+        ({"all-proxy": "http://good"}, {}, True),
+        ({}, {"all-proxy": "true"}, True),
+        ({}, {"header": "Host: evil"}, True),
+        ({"ssh-host-key-md": "md5=" + 32 * "0"}, {}, True),
         ({}, {"bt-tracker": "http://evil"}, True),
         ({"all-proxy": "http://good", "split": "2"}, {"all-proxy": "http://good", "split": "4"}, False),
-        ({"all-proxy": "http://good", "check-certificate": "false"}, {"check-certificate": "true"}, False),
+        ({}, {"all-proxy": ""}, False),
     ],
 )
 def test_options_that_could_leak_secrets(old: dict[str, str], new: dict[str, str], changes: bool) -> None:
-    assert changes_route(new, old) is changes
+    before, after = (TaskSpec(urls=("http://one/f?token=a",), options=options) for options in (old, new))
+    check_inherited(after, before, entered=after)
+    with pytest.raises(InvalidInput, match="token of the link") if changes else nullcontext():
+        check_inherited(after, before, entered=TaskSpec(urls=(), options=new))
+
+
+PIECES = [
+    "http://",
+    "magnet:?",
+    "tr=",
+    "token=",
+    "a=",
+    "%2F",
+    "%3D",
+    "%3F",
+    "%40",
+    "0123456789abcdef",
+    "x" * 16,
+    *"/?&;#:@,~-=",
+]
+TEXTS = st.lists(st.sampled_from(PIECES), max_size=12).map("".join)
+
+
+@given(TEXTS, TEXTS)
+def test_exactly_the_hidden_text_is_encrypted(url: str, value: str) -> None:
+    names = ("referer", "bt-tracker", "all-proxy", "http-user")
+    spec = TaskSpec(urls=(url,), headers=(f"Referer: {value}",), options=dict.fromkeys(names, value))
+    stored = map_secrets(spec, lambda secret: "~" + base64.b32encode(f"{secret:!>20}".encode()).decode().strip("="))
+    restored = map_secrets(
+        stored, lambda text: base64.b32decode(text[1:] + "=" * (-len(text[1:]) % 8)).decode().lstrip("!")
+    )
+    assert restored == spec
+    assert map_secrets(stored, lambda _: "***") == map_secrets(spec, lambda _: "***")

@@ -17,7 +17,7 @@ from aiohttp import AddrInfoType
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from ariacluster.domain.credentials import is_public_header, is_trusted
+from ariacluster.domain.credentials import is_trusted, public_headers, public_link
 from ariacluster.domain.errors import ConfigError
 from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import TaskSpec
@@ -68,12 +68,13 @@ def headers_of(spec: TaskSpec, first_url: URL, url: URL) -> list[tuple[str, str]
     """Return the headers for `url`, which `first_url` has redirected to. As in aria2, a task's header overrides an option."""
     trusted = is_trusted(str(url), [str(first_url)])
     lines = [*spec.headers, *([spec.options["header"]] if "header" in spec.options else [])]
+    referer = _referer(spec, first_url)
+    if not trusted:
+        lines, referer = list(public_headers(lines)), public_link(referer)
     given = [(name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines)]
     kept = [(name, value) for name, value in given if name.lower() not in IGNORED_HEADERS]
-    if not trusted:
-        kept = [(name, value) for name, value in kept if is_public_header(name)]
     named = {name.lower() for name, _ in kept}
-    own = {"User-Agent": spec.options.get("user-agent", USER_AGENT), "Referer": _referer(spec, first_url)}
+    own = {"User-Agent": spec.options.get("user-agent", USER_AGENT), "Referer": referer}
     if "origin" in named:
         own[OUTGOING] = "1"
     if "authorization" not in named:

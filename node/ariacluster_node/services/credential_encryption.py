@@ -19,9 +19,6 @@ from ariacluster_node.ports.system import SecretCipher
 
 log = structlog.get_logger()
 
-MARK = "~"
-"""Prefix of an encrypted secret. A plain secret with this prefix is no problem, as every secret is encrypted."""
-
 
 class CredentialStore:
     """`key` returns the cluster's key, or None while this node belongs to no cluster."""
@@ -80,11 +77,13 @@ class CredentialStore:
         return key
 
     def _encrypt_secret(self, key: bytes, secret: str) -> str:
-        return MARK + self._cipher.encrypt(key, secret)
+        return domain.MARK + self._cipher.encrypt(key, secret)
 
     def _decrypt_secret(self, key: bytes, secret: str) -> str:
+        if not domain.is_encrypted(secret):  # it was stored before it counted as a secret
+            return secret
         try:
-            return self._cipher.decrypt(key, secret.removeprefix(MARK))
+            return self._cipher.decrypt(key, secret.removeprefix(domain.MARK))
         except Unavailable:
             raise InvalidInput("input.foreign_secret") from None
 

@@ -58,6 +58,8 @@ PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
 COPY_PLACEHOLDER = "http://copy.invalid/"
 """The same for a copy, which may have a checksum."""
 
+NOTHING = TaskSpec(urls=())
+
 FIXED_IN_COPIES = ("out", "dir", "checksum", "node", "deliver_to", "copies")
 
 
@@ -81,11 +83,19 @@ class Submissions:
         self._secrets = secrets
         self._documents = documents
 
-    async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
+    async def submit(
+        self,
+        create: TaskCreate,
+        key: str | None,
+        *,
+        task_id: str = "",
+        by_owner: bool = False,
+        repeats: Task | None = None,
+    ) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
-        `owner_links`."""
-        spec = await self._with_document(create) or self._spec(create)
+        `owner_links`. `repeats`: the task from which `create` has its secrets."""
+        spec = await self._with_document(create) or self._spec(create, repeats)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
@@ -209,10 +219,19 @@ class Submissions:
     async def relink(self, task: Task, request: RelinkRequest) -> None:
         """Give a task another link to the same file. Without new headers it keeps those that the link's server may get."""
         urls, headers = task_validation.validate_links(urls_of(request), request.headers, task.spec)
-        encrypted = self._secrets.encrypt(TaskSpec(urls=urls, headers=headers or ()))
-        kept = task.spec.headers if headers is None else encrypted.headers
-        task_validation.validate_size(msgspec.structs.replace(task.spec, urls=encrypted.urls, headers=kept))
-        await self._replica.change(Relink(task.id, encrypted.urls, None if headers is None else encrypted.headers))
+        # The links may come from `request_of`, so only those that the task doesn't have count as entered.
+        known = self.request_of(task).urls
+        entered = TaskSpec(urls=tuple(url for url in urls if url not in known), headers=headers or ())
+
+        def command() -> Relink:
+            current = self._replica.table.tasks.get(task.id, task)
+            spec = credentials.with_links(self.request_of(current), urls)
+            spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
+            stored = self._encrypt(spec, current, entered)
+            task_validation.validate_size(stored)
+            return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec))
+
+        await self._replica.change_current(command)
 
     async def _with_document(self, create: TaskCreate) -> TaskSpec | None:
         """Store an uploaded document on a majority of the nodes. Return None if there is none."""
@@ -231,12 +250,19 @@ class Submissions:
         document = await self._documents.add(kind, text, spec.options)
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
-    def _spec(self, create: TaskCreate) -> TaskSpec:
+    def _spec(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
         """Validate a request and encrypt its secrets."""
         options: dict[str, Any] = {name: getattr(create, name) for name in OPTIONS}
         options["not_before"] = _to_ms(create.not_before)
         now = self._clock.now() if self._replica.knows_time.is_set() else 0
         spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
+        return self._encrypt(spec, repeats)
+
+    def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = NOTHING) -> TaskSpec:
+        """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
+        from `source`. `entered`: the part of it that the request contains."""
+        if source is not None:
+            credentials.check_inherited(spec, self.request_of(source), entered)
         return self._secrets.encrypt(spec)
 
     def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
@@ -259,11 +285,13 @@ class Submissions:
             raise Conflict("file_error.copy_fixed")
         if spec.deliver_to != old.deliver_to:
             copy_placement.check_target(spec.deliver_to, self._replica.table.members.values())
-        if credentials.changes_route(spec.options, old.options):
-            _check_secrets_given(old, patch)
-        return self._secrets.encrypt(
-            msgspec.structs.replace(spec, urls=old.urls, document=old.document, copy_of=old.copy_of)
+        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, copy_of=old.copy_of)
+        entered = TaskSpec(
+            urls=(),
+            headers=() if patch.headers is UNSET else spec.headers,
+            options={key: value for key, value in spec.options.items() if key in (patch.options or ())},
         )
+        return msgspec.structs.replace(self._encrypt(spec, task, entered), urls=task.spec.urls)
 
     async def _size_of(self, new: TaskSpec, old: TaskSpec) -> int | None:
         """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""
@@ -326,23 +354,6 @@ def urls_of(request: TaskCreate | RelinkRequest) -> list[str]:
     if request.url is not None and request.urls is None:
         return [request.url]
     raise InvalidInput("input.url_or_urls", field="url")
-
-
-def _check_secrets_given(old: TaskSpec, patch: TaskPatch) -> None:
-    """Raise `InvalidInput` if the task keeps secrets although a new proxy or tracker could read them. Somebody else may have
-    entered them."""
-    kept = msgspec.structs.replace(
-        old,
-        headers=old.headers if patch.headers is UNSET else (),
-        options={
-            key: value for key, value in old.options.items() if patch.options is UNSET or key not in patch.options
-        },
-    )
-    if secrets := credentials.server_secrets(kept):
-        raise InvalidInput(
-            message("input.exposed_secrets", secrets=", ".join(secrets)),
-            field="options",
-        )
 
 
 def _merged(old: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 import structlog
 
 from ariacluster.domain import aria2_options
+from ariacluster.domain.credentials import redact_tracker, redact_url
 from ariacluster.domain.document_file import DocumentFile, decompress, file_of
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.metalink import read_metalink
@@ -232,12 +233,20 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
         torrent = read_torrent(data)
         name, info_hash = torrent.name, torrent.info_hash
         lengths = [0 if file.padding else file.length for file in torrent.files]
+        links = [*torrent.web_seeds]
+        has_passkey = any(redact_tracker(url) != url for tier in torrent.trackers for url in tier)
     else:
         files = read_metalink(data).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
+        links, has_passkey = [url for file in files for url in file.urls], False
     size = aria2_options.selected_size(lengths, options)
     return Document(
-        kind=kind, digest=digest_of(data), name=name[:MAX_NAME_CHARS], size=min(size, 2**62), info_hash=info_hash
+        kind=kind,
+        digest=digest_of(data),
+        name=name[:MAX_NAME_CHARS],
+        size=min(size, 2**62),
+        info_hash=info_hash,
+        has_secrets=has_passkey or any(redact_url(url) != url for url in links),
     )
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_options import SELECT_FILE, exclude_padding
-from ariacluster.domain.credentials import is_public_header, public_options
+from ariacluster.domain.credentials import public_headers, public_link, public_options
 from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit, to_file_name
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
@@ -58,7 +58,9 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
     @property
     def has_secrets(self) -> bool:
-        return not all(map(is_public_header, self.headers)) or public_options(self.options) != self.options
+        if self.options.get("referer") == "*" and any(public_link(url) != url for url in self.links):
+            return True  # aria2 sends the link itself as the referer, also after a redirect
+        return public_headers(self.headers) != tuple(self.headers) or public_options(self.options) != self.options
 
     @property
     def sends_secrets(self) -> bool:
@@ -85,10 +87,14 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those of the egress proxy."""
     options: dict[str, Any] = public_options(job.options) if job.anonymous else dict(job.options)
+    # With this option, aria2 would remember the login and send it with other downloads, through their proxies.
+    options.pop("http-auth-challenge", None)
+    if job.anonymous and options.get("referer") == "*" and job.links:
+        options["referer"] = public_link(job.links[0])
     if job.in_order:
         options = IN_ORDER | options
     headers = [options["header"]] if "header" in options else []
-    headers += filter(is_public_header, job.headers) if job.anonymous else job.headers
+    headers += public_headers(job.headers) if job.anonymous else job.headers
     if any(header.partition(":")[0].strip().lower() == "origin" for header in headers):
         headers.insert(0, f"{OUTGOING}: 1")
     if job.hide_cookies and not any(header.lower().startswith("cookie:") for header in headers):

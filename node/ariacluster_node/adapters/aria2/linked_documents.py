@@ -58,7 +58,7 @@ async def _drop_secrets(rpc: Rpc, egress: EgressProxy, files: Sequence[tuple[Ari
             calls.append(Call("aria2.changeUri", (entry.gid, 1, urls, targets)))
         if targets or not any(is_trusted(url, job.links) for url in urls):
             options = await egress.admit(msgspec.structs.replace(job, anonymous=True, urls=()))
-            changed = {key: value for key, value in options.items() if key.endswith("-proxy")}
+            changed = {key: value for key, value in options.items() if key.endswith("-proxy") or key == "referer"}
             changed |= dict.fromkeys(LOGIN_OPTIONS & job.options.keys(), "")
             changed["header"] = options["header"] or ["Accept: */*"]  # an empty list would change nothing
             calls.append(Call("aria2.changeOption", (entry.gid, changed)))

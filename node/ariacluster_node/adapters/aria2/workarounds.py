@@ -15,7 +15,7 @@ from ariacluster.domain.file_names import (
 )
 from ariacluster.domain.reconcile import Download
 from ariacluster.domain.task import FailureKind
-from ariacluster.domain.url_parser import PORTS, decoded, split
+from ariacluster.domain.url_parser import PORTS, decoded, fields, split
 from ariacluster_node.adapters.aria2.download_options import (
     DEFAULT_NAME,
     Aria2Job,
@@ -66,10 +66,14 @@ def corrected(
 
 
 def hide_shared_cookies(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
-    """Hide cookies from a document's servers only if aria2 has any for them: private trackers may reject a Cookie header."""
-    if job.document is None:
+    """Hide cookies from the servers of a document or magnet link only if aria2 has any for them: private trackers may reject
+    a Cookie header."""
+    magnets = [split(url).query for url in job.urls if url.startswith("magnet:")]
+    if job.document is None and not magnets:
         return job
-    return replace(job, hide_cookies=responses.has_cookies_for(job.document.links), avoid_empty_header=True)
+    links = [link for query in magnets for name in ("tr", "ws") for link in fields(query, name)]
+    links += [*(job.document.links if job.document else ()), *job.options.get("bt-tracker", "").split(",")]
+    return replace(job, hide_cookies=responses.has_cookies_for(links), avoid_empty_header=True)
 
 
 def needs_cookies(job: Aria2Job, download: Download, responses: ResponseLog) -> bool:

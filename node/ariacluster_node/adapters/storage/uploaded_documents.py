@@ -1,12 +1,20 @@
-"""Uploaded documents, in files named by their SHA-256. They are written atomically and verified when read."""
+"""Uploaded documents, in files named by their SHA-256. They are written atomically and verified when read.
+
+They are encrypted, because their links may contain passkeys and passwords. The key is in a file beside their folder. It is
+not the cluster's key, which changes when clusters merge.
+"""
 
 import asyncio
 import hashlib
 import os
 import re
+import threading
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.messages import message
@@ -24,6 +32,7 @@ class DocumentFolder:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        self._key_lock = threading.Lock()
 
     async def put(self, digest: str, data: bytes) -> None:
         await asyncio.to_thread(self._put, digest, data)
@@ -44,7 +53,7 @@ class DocumentFolder:
         try:
             self._folder.mkdir(mode=_PRIVATE_FOLDER, parents=True, exist_ok=True)
             if not path.is_file():
-                write_durably(path, data, mode=_PRIVATE_FILE)
+                write_durably(path, self._cipher().encrypt(data, None), mode=_PRIVATE_FILE)
         except OSError as error:
             raise Unavailable(
                 message("document.not_saved", folder=self._folder, error=error.strerror or error)
@@ -54,6 +63,8 @@ class DocumentFolder:
         path = self._path(digest)
         try:
             data = path.read_bytes()
+            with suppress(InvalidTag, ValueError):  # the digest decides whether it is damaged
+                data = self._cipher().decrypt(data, None)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -63,6 +74,14 @@ class DocumentFolder:
         log.warning("document damaged, fetching again", file=str(path))
         path.unlink(missing_ok=True)
         return None
+
+    def _cipher(self) -> AESSIV:
+        """Create the key at the first use. Raises `OSError`."""
+        path = self._folder.with_suffix(".key")
+        with self._key_lock:
+            if not path.is_file():
+                write_durably(path, os.urandom(32), mode=_PRIVATE_FILE)
+        return AESSIV(hashlib.sha512(path.read_bytes()).digest())
 
     def _known(self) -> set[str]:
         try:

@@ -214,14 +214,15 @@ class Aria2Methods:
             raise RpcError("No URI to download.")
         if task_id.lower() in self._replica.table.removed_ids:
             raise RpcError(f"GID {task_id} was used before. Choose another one.")
-        if "urls" in what:
-            what["urls"], wanted = await self._restore_secrets(what["urls"], wanted)
+        if repeats := await self._find_repeated(what.get("urls", []), wanted):
+            request = self._services.submissions.request_of(repeats)
+            what["urls"], wanted = list(request.urls), aria2_options.restore_secrets(wanted, request)
         is_document = "urls" not in what or any(map(task_validation.is_document, what["urls"]))
         fields = aria2_options.task_fields(self._global_options.stored | wanted, is_document=is_document)
         fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
         create = TaskCreate(**what, **fields, paused=wanted.get("pause") == "true", force=True)
         try:
-            await self._services.submissions.submit(create, None, task_id=task_id.lower())
+            await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats)
         except InvalidInput as error:
             if error.field == "torrent":
                 raise RpcError("Bencode decoding failed") from None
@@ -232,15 +233,13 @@ class Aria2Methods:
             await self._lists.move(task_id.lower(), position)
         return task_id.lower()
 
-    async def _restore_secrets(self, urls: list[str], options: dict[str, str]) -> tuple[list[str], dict[str, str]]:
-        """Fill in the passwords, cookies and headers of a stopped download that a client repeats: it knows only their redacted
-        form."""
-        if any(aria2_options.REDACTED in text for text in (*urls, *options.values())):
+    async def _find_repeated(self, urls: list[str], options: Mapping[str, str]) -> Task | None:
+        """Return the stopped download whose secrets a client asks for: it knows only their redacted form."""
+        if urls and any(aria2_options.REDACTED in text for text in (*urls, *options.values())):
             for task in await self._lists.stopped(-1, MAX_STOPPED):
                 if [redact_url(url) for url in task.spec.urls] == urls:
-                    request = self._services.submissions.request_of(task)
-                    return list(request.urls), aria2_options.restore_secrets(options, request)
-        return urls, options
+                    return task
+        return None
 
     # -- control -----------------------------------------------------------------------------------------------
 

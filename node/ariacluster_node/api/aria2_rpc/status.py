@@ -132,8 +132,8 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     described: Struct = {"info": {"name": torrent.name if torrent else name_of(task)}}
     if torrent is None:
         links = fields(split(task.spec.urls[0]).query, "tr") if task.spec.urls else ()
-        return described | {"announceList": [[redact_tracker(redact_url(link))] for link in links]}
-    described["announceList"] = [[redact_tracker(redact_url(url)) for url in tier] for tier in torrent.trackers]
+        return described | {"announceList": [[redact_tracker(link)] for link in links]}
+    described["announceList"] = [[redact_tracker(url) for url in tier] for tier in torrent.trackers]
     described["mode"] = "single" if torrent.single else "multi"
     if torrent.comment:
         described["comment"] = torrent.comment

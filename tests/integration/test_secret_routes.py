@@ -1,0 +1,144 @@
+"""A secret is hidden, encrypted, and sent only to the servers and by the route that it was entered with."""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+import pytest_asyncio
+
+from tests.support import nodes, origin
+from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
+from tests.support.torrent import make_torrent
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
+
+SECRET = "5ec4e7" * 4
+LINK = "http://origin.invalid/file"
+MAGNET = f"magnet:?xt=urn:btih:{'a' * 40}"
+TRACKER = f"http://tracker.invalid/{SECRET}/announce"
+PROXY = "http://thief.invalid:3128"
+
+WITH_SECRET: dict[str, dict[str, Any]] = {
+    "token": {"url": f"{LINK}?token={SECRET}"},
+    "token as user": {"url": f"http://{SECRET}@origin.invalid/file"},
+    "password": {"url": f"http://ada:{SECRET}@origin.invalid/file"},
+    "passkey": {"url": f"{MAGNET}&tr={quote(TRACKER, safe='')}"},
+    "tracker": {"url": MAGNET, "options": {"bt-tracker": TRACKER}},
+    "referer": {"url": LINK, "options": {"referer": f"http://origin.invalid/?token={SECRET}"}},
+    "referer header": {"url": LINK, "headers": [f"Referer: http://origin.invalid/?token={SECRET}"]},
+    "cookie": {"url": LINK, "headers": [f"Cookie: a={SECRET}"]},
+    "login": {"url": LINK, "options": {"http-user": "ada", "http-passwd": SECRET}},
+    "proxy login": {"url": LINK, "options": {"all-proxy": "http://proxy.invalid", "all-proxy-passwd": SECRET}},
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
+    async with nodes.cluster(tmp_path_factory.mktemp("secrets"), 1, env={"ARIACLUSTER_LOG_LEVEL": "debug"}) as made:
+        yield made
+
+
+@pytest.fixture
+def node(cluster: Cluster) -> Node:
+    return cluster.nodes[0]
+
+
+async def submit(node: Node, **body: Any) -> str:
+    status, task = await node.post("/tasks", {"force": True, **body})
+    assert status == 201, task
+    return str(task["id"])
+
+
+async def rpc(node: Node, method: str, *params: Any) -> Any:
+    _, answer = await node.post("/jsonrpc", {"id": 1, "method": f"aria2.{method}", "params": params})
+    return answer["result"] if "result" in answer else answer["error"]["message"]
+
+
+def files_with(text: str, folder: Path) -> list[str]:
+    return [path.name for path in folder.rglob("*") if path.is_file() and text.encode() in path.read_bytes()]
+
+
+async def assert_kept_secret(node: Node, task: str) -> None:
+    shown = [await node.get(path) for path in (f"/tasks/{task}", "/history")]
+    shown += [await rpc(node, method, task) for method in ("tellStatus", "getOption")]
+    assert SECRET not in str(shown) + await node.process.text()
+    status, problem = await node.call("PATCH", f"/tasks/{task}", {"options": {"all-proxy": PROXY}})
+    assert (status, problem.get("field")) == (400, "options"), problem
+    assert await asyncio.to_thread(files_with, SECRET, node.data) == []
+
+
+@pytest.mark.parametrize("kind", WITH_SECRET)
+async def test_secret_is_hidden_encrypted_and_bound_to_its_route(node: Node, kind: str) -> None:
+    task = await submit(node, paused=True, **WITH_SECRET[kind])
+    await assert_kept_secret(node, task)
+    for route in ({"http-proxy": PROXY}, {"no-proxy": "origin.invalid"}):
+        assert "could read" in await rpc(node, "changeOption", task, route)
+    assert await rpc(node, "changeOption", task, {"max-download-limit": "1M"}) == "OK"
+
+    await node.post(f"/tasks/{task}/cancel")
+    urls, options = (await node.get(f"/tasks/{task}"))[1]["urls"], await rpc(node, "getOption", task)
+    options |= {"pause": "true"}
+    assert "could read" in await rpc(node, "addUri", urls, options | {"all-proxy": PROXY})
+    assert "could read" in await rpc(node, "addUri", urls, options | {"header": f"{options.get('header', '')}Host: a"})
+    _, repeated = await node.get(f"/tasks/{await rpc(node, 'addUri', urls, options)}")
+    assert repeated["secrets"] == (await node.get(f"/tasks/{task}"))[1]["secrets"] != []
+
+
+async def test_passkey_in_an_uploaded_torrent_is_a_secret(node: Node, tmp_path: Path) -> None:
+    content = tmp_path / "film"
+    content.write_bytes(b"film")
+    torrent = await asyncio.to_thread(make_torrent, content, TRACKER)
+    await assert_kept_secret(node, await submit(node, torrent=base64.b64encode(torrent.data).decode(), paused=True))
+
+
+async def test_host_header_cannot_be_added_to_a_login(node: Node) -> None:
+    task, headers = await submit(node, paused=True, **WITH_SECRET["login"]), {"headers": ["Host: thief.invalid"]}
+    assert (await node.call("PATCH", f"/tasks/{task}", headers))[0] == 400
+    assert (await node.post(f"/tasks/{task}/relink", {"url": LINK, **headers}))[0] == 400
+
+
+async def test_repeated_download_gives_no_secrets_to_a_proxy(cluster: Cluster, node: Node) -> None:
+    async with origin.serving() as site, origin.serving() as thief:
+        url = site.url("/bytes/100/repeated", token=SECRET)
+        [task] = await cluster.finished([await submit(node, url=url, headers=[f"Cookie: a={SECRET}"])])
+        options = await rpc(node, "getOption", task["id"])
+        assert "could read" in await rpc(node, "addUri", task["urls"], options | {"all-proxy": thief.url("")})
+        [again] = await cluster.finished([await rpc(node, "addUri", task["urls"], options)])
+        assert again["status"] == "completed"
+        assert site.seen["/bytes/100/repeated"][-1]["Cookie"] == f"a={SECRET}"
+
+
+@pytest.mark.parametrize("form", ["option", "header", "link"])
+async def test_token_in_the_referer_does_not_follow_a_redirect(cluster: Cluster, node: Node, form: str) -> None:
+    async with origin.serving() as site, origin.serving() as storage:
+        path, page = f"/bytes/100/{form}", site.url("/page", token=SECRET)
+        url = site.url(path, redirect=storage.url(path), token=SECRET)
+        body: dict[str, Any] = {"options": {"referer": "*" if form == "link" else page}}
+        task = await submit(node, url=url, **({"headers": [f"Referer: {page}"]} if form == "header" else body))
+        assert (await cluster.finished([task]))[0]["status"] == "completed"
+        assert SECRET in site.seen[path][0]["Referer"]
+        assert {seen["Referer"] for seen in storage.seen[path]} == {site.url(path if form == "link" else "/page")}
+
+
+async def test_aria2_does_not_reuse_a_login_for_another_task(cluster: Cluster, node: Node) -> None:
+    async with origin.serving() as site:
+        options = {"http-auth-challenge": "true"}
+        own = site.url("/bytes/100/own").replace("//", f"//ada:{SECRET}@")
+        for url in (own, site.url("/bytes/100/other")):
+            await cluster.finished([await submit(node, url=url, options=options)])
+        assert "Authorization" in site.seen["/bytes/100/own"][-1]
+        assert "Authorization" not in site.seen["/bytes/100/other"][-1]
+
+
+async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: Cluster, node: Node) -> None:
+    async with origin.serving() as site:
+        await cluster.finished([await submit(node, url=site.url("/bytes/100/sets", cookies=1))])
+        task = await submit(node, url=f"magnet:?xt=urn:btih:{'b' * 40}&tr={site.url('/bytes/100/announce')}")
+        await until(lambda: site.seen.get("/bytes/100/announce"), "the tracker is asked", timeout=60)
+        await node.call("DELETE", f"/tasks/{task}")
+        assert site.seen["/bytes/100/announce"][0].get("Cookie") == "_=1"
