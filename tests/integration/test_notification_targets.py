@@ -126,3 +126,13 @@ async def test_endless_responses_are_not_read(node: Node) -> None:
         assert await notify(node, f"http://{webhook.address}/", f"ntfy://{service.address}/topic") == 200
         assert await notify(node, f"mailto://{mail.address}?from=a@example.org&to=b@example.org") == 409
     assert max(webhook.sent, service.sent, mail.sent) < FLOOD_BYTES / 4, "no more than the buffers of the sockets"
+
+
+@pytest.mark.parametrize("scheme", ["http", "json"])
+async def test_redirect_of_a_target_gives_the_node_no_orders(node: Node, scheme: str) -> None:
+    _, task = await node.post("/tasks", {"url": f"http://origin.invalid/{scheme}", "paused": True})
+    location = f"http://{node.address}/tasks/{task['id']}/cancel"
+    moved = f"HTTP/1.1 307 Moved\r\nLocation: {location}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    async with Target([moved.encode()]).serving() as target:
+        status = await notify(node, f"{scheme}://{target.address}/hook")
+    assert ((await node.get(f"/tasks/{task['id']}"))[1]["status"], status) == ("paused", 409)

@@ -25,6 +25,7 @@ from yarl import URL
 from ariacluster.domain.errors import Unavailable
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_local
+from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.child_environment import child_environment
 from ariacluster_node.ports.network import SendMessage
 
@@ -94,7 +95,7 @@ async def _post(url: str, text: str) -> bool:
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
     tls = ssl.create_default_context()
     tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())  # as Apprise does
-    target, headers = URL(url, encoded=url.isascii()), {}
+    target, headers = URL(url, encoded=url.isascii()), {OUTGOING: "1"}
     if "@" in target.raw_authority:  # aiohttp would accept only Latin-1
         login = unquote_to_bytes(f"{target.raw_user or ''}:{target.raw_password or ''}")
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
@@ -106,14 +107,18 @@ async def _post(url: str, text: str) -> bool:
         return 200 <= response.status < 300
 
 
-class _ResponseLimit:
-    """Keeps Apprise from reading the bodies of responses, or more than `left` bytes of the rest. It has no option for that."""
+class _AppriseGuard:
+    """Marks the requests of Apprise as `OUTGOING`, and keeps it from reading the bodies of responses, or more than `left` bytes
+    of the rest. It has no options for that."""
 
     def __init__(self) -> None:
         from requests.adapters import HTTPAdapter
 
         self.left = MAX_RESPONSE_BYTES
         build_response, read_into = HTTPAdapter.build_response, socket.SocketIO.readinto
+
+        def mark(_adapter: HTTPAdapter, request: Any, **_options: Any) -> None:
+            request.headers[OUTGOING] = "1"
 
         def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
             response = build_response(adapter, request, raw)
@@ -128,6 +133,7 @@ class _ResponseLimit:
             self.left -= count or 0
             return count
 
+        HTTPAdapter.add_headers = mark  # type: ignore[method-assign, assignment]
         HTTPAdapter.build_response = without_body  # type: ignore[method-assign, assignment]
         socket.SocketIO.readinto = read_limited  # type: ignore[method-assign, assignment]
 
@@ -153,7 +159,7 @@ def _serve(*, allow_local: bool) -> None:
 
     def send(url: str, text: str) -> str:
         refused.clear()
-        limit.left = MAX_RESPONSE_BYTES
+        guard.left = MAX_RESPONSE_BYTES
         try:
             if deliver(url, text):
                 return ""
@@ -163,7 +169,7 @@ def _serve(*, allow_local: bool) -> None:
             return "notify.incomplete"
         return refused[0] if refused else "notify.unreachable"
 
-    limit = _ResponseLimit()
+    guard = _AppriseGuard()
     logging.disable()  # Apprise logs parts of URLs
     if not allow_local:
         sys.addaudithook(refuse_local)
