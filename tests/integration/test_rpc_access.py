@@ -6,11 +6,12 @@ import json
 import socket
 import xmlrpc.client
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import aiohttp
+import psutil
 import pytest
 from aiohttp import web
 
@@ -159,6 +160,13 @@ async def test_request_has_one_budget(tmp_path: Path) -> None:
         for request in ([ADD] * 10_001, multicall(*[ADD] * 10_001)):
             assert "error" in json.loads(await send(session, node.address, "socket", request))
         assert (await node.get("/tasks?q=planted"))[1] == [], "calls beyond the budget don't run"
+
+        before = psutil.Process(node.process.pid).memory_info().rss
+        async with AsyncExitStack() as idle:
+            for _ in range(12):
+                await send(await idle.enter_async_context(aiohttp.ClientSession()), node.address, "post", many)
+            grown = psutil.Process(node.process.pid).memory_info().rss - before
+        assert grown < 100 * MIB, "idle connections keep no response"
 
 
 async def test_node_on_loopback_trusts_nothing_from_the_network(tmp_path: Path) -> None:

@@ -63,10 +63,18 @@ async def send_counted(request: web.Request, response: web.StreamResponse) -> we
         try:
             if is_refused:
                 raise Overloaded("request.overloaded")
-            await response.prepare(request)
-            await response.write_eof()
+            await send_now(request, response)
         finally:
             request.app[BODIES].release(request.remote, length)
+    return response
+
+
+async def send_now(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    """Send a response before its handler returns, and wait until the client has read it."""
+    await response.prepare(request)
+    await response.write_eof()
+    if isinstance(response, web.Response):
+        response.body = None  # aiohttp keeps the last response of an idle connection
     return response
 
 

@@ -49,7 +49,7 @@ async def post(request: web.Request) -> web.StreamResponse:
     body = await read_body(request, MAX_REQUEST_BYTES)
     response = _new_response(request, json_rpc.SYNTAX)
     status = await json_rpc.answer(response, body)
-    return await _send(request, _respond(request, response.body, "application/json-rpc", status))
+    return await quotas.send_now(request, _respond(request, response.body, "application/json-rpc", status))
 
 
 @routes.get(JSON_RPC)
@@ -66,13 +66,13 @@ async def get(request: web.Request) -> web.StreamResponse:
     status = await json_rpc.answer(response, json_rpc.request_of(request.query))
     callback = request.query.get("jsoncallback", "")
     if not re.fullmatch(r"[\w$.]+", callback):
-        return await _send(request, _respond(request, response.body, "application/json-rpc", status))
+        return await quotas.send_now(request, _respond(request, response.body, "application/json-rpc", status))
     response.body[:0] = callback.encode() + b"("
     response.body += b")"
     script = _respond(request, response.body, "text/javascript", status)
     if has_secret:
         script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
-    return await _send(request, script)
+    return await quotas.send_now(request, script)
 
 
 @routes.options(JSON_RPC)
@@ -96,19 +96,12 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
         return web.Response(status=400)
     response = _new_response(request, xml_rpc.SYNTAX)
     await xml_rpc.answer(response, call)
-    return await _send(request, _respond(request, response.body, "text/xml"))
+    return await quotas.send_now(request, _respond(request, response.body, "text/xml"))
 
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
     caller = Caller(client_of(request.remote), time.monotonic(), may_change)
     return Response(request.app[METHODS], caller, syntax, partial(quotas.take_body, request))
-
-
-async def _send(request: web.Request, response: web.Response) -> web.Response:
-    """Send the response before the handler returns, so that it counts against the client's share until it has been read."""
-    await response.prepare(request)
-    await response.write_eof()
-    return response
 
 
 def _respond(request: web.Request, body: bytes | bytearray, content_type: str, status: int = 200) -> web.Response:
