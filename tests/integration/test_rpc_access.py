@@ -97,6 +97,18 @@ async def test_get_changes_nothing_without_a_trusted_origin(tmp_path: Path) -> N
             assert await planted(node) == 1, "AriaNg can use GET"
 
 
+async def test_webhook_cannot_redirect_to_a_node(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster, redirecting() as evil:
+        [node] = cluster.nodes
+        _, task = await node.post("/tasks", {"url": "http://192.0.2.1/file", "paused": True})
+        target = f"http://{node.address}/tasks/{task['id']}/cancel"
+        link = f"{evil}/{target.encode().hex()}/file"
+        notify = f"{link} {link.replace('http', 'json')} {target}"
+        assert (await node.call("PATCH", "/settings", {"notify": notify}))[0] == 200
+        await node.post("/notifications/test")
+        assert (await node.get(f"/tasks/{task['id']}"))[1]["status"] == "paused"
+
+
 async def test_rpc_port_serves_only_the_rpc(tmp_path: Path) -> None:
     port = ports.free_port()
     async with nodes.cluster(tmp_path, 1, arguments=["--rpc-port", str(port)]), aiohttp.ClientSession() as session:

@@ -138,6 +138,16 @@ class _AppriseGuard:
         socket.SocketIO.readinto = read_limited  # type: ignore[method-assign, assignment]
 
 
+def _mark_requests() -> None:
+    """Add `OUTGOING` to each HTTP request of Apprise: a target can redirect it to a node."""
+    from requests.adapters import HTTPAdapter
+
+    def mark(_: HTTPAdapter, request: Any, **__: Any) -> None:
+        request.headers[OUTGOING] = "1"
+
+    HTTPAdapter.add_headers = mark  # type: ignore[method-assign, assignment]
+
+
 def _serve(*, allow_local: bool) -> None:
     import apprise
 
@@ -170,6 +180,7 @@ def _serve(*, allow_local: bool) -> None:
         return refused[0] if refused else "notify.unreachable"
 
     guard = _AppriseGuard()
+    _mark_requests()
     logging.disable()  # Apprise logs parts of URLs
     if not allow_local:
         sys.addaudithook(refuse_local)
