@@ -301,6 +301,7 @@ ICONS = {
     "task_completed": ("✓", "green"),
     "task_failed": ("✗", "red"),
     "task_attempt_failed": ("↻", "yellow"),
+    "task_error": ("!", "red"),
     "task_lost": ("↻", "yellow"),
     "task_canceled": ("⊘", "bright_black"),
     "task_started": ("↓", "bold blue"),

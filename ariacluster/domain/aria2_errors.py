@@ -103,16 +103,15 @@ HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
 UNKNOWN = Cause(O, True, "failure.unknown")
 
 
-_CERTIFICATE = re.compile(
-    r"SSL/TLS handshake failure:.*(certificate|signed|issuer|host ?name|expired|activated|revoked)", re.I
-)
-_TLS_MISMATCH = re.compile(r"SSL/TLS handshake failure:.*(protocol error|unexpected TLS packet|fatal alert)")
+_HANDSHAKE = "SSL/TLS handshake failure"
+_CERTIFICATE = re.compile("certificate|signed|issuer|host ?name|expired|activated|revoked", re.I)
+_TLS_MISMATCH = re.compile("protocol error|unexpected TLS packet|fatal alert")
 
 
 def is_tls_mismatch(text: str) -> bool:
     """Return whether the server seems to support none of aria2's TLS versions, or no TLS. With OpenSSL, aria2 uses the same
     words if the server just closes the connection."""
-    return _TLS_MISMATCH.search(text) is not None
+    return _TLS_MISMATCH.search(text.partition(_HANDSHAKE)[2]) is not None
 
 
 def cause(code: int, text: str) -> Cause:
@@ -121,9 +120,9 @@ def cause(code: int, text: str) -> Cause:
     status = re.search(r"status[=: ]*([0-9]{3})", text)
     if code in (1, 22, 24, 29) and status and (by_status := HTTP_CAUSES.get(int(status[1]))):
         return by_status
-    if code == 1 and _CERTIFICATE.search(text):
+    if code == 1 and _CERTIFICATE.search(text.partition(_HANDSHAKE)[2]):
         return UNTRUSTED
-    if code == 1 and "SSL/TLS handshake failure" in text:
+    if code == 1 and _HANDSHAKE in text:
         return HANDSHAKE_FAILED
     if code == 1 and "Failed to establish connection" in text:
         return REFUSED

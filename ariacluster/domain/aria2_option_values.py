@@ -45,7 +45,8 @@ def size(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
 
 
 def choice(*choices: str) -> OptionValue:
-    return pattern("|".join(choices), message("expected.choice", others=", ".join(choices[:-1]), last=choices[-1]))
+    expected = message("expected.choice", others=", ".join(choices[:-1]), last=choices[-1])
+    return OptionValue(expected, lambda text: choices[choices.index(text)])  # `index` raises `ValueError`
 
 
 def pattern(expression: str, expected: str) -> OptionValue:

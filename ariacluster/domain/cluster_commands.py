@@ -112,7 +112,7 @@ def _record_leader(state: StateStore, command: RecordLeader, _at: int) -> Outcom
 
 
 def _record_incident(state: StateStore, command: RecordIncident, _at: int) -> Outcome:
-    state.note(command.kind, command.node, command.detail, max(0, command.age_ms))
+    state.note(command.kind, command.node, command.detail, max(0, command.age_ms), state.tasks.get(command.task))
     return None
 
 

@@ -413,12 +413,13 @@ class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
 
 
 class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
-    """Record in the history what `node` noticed `age_ms` ago."""
+    """Record in the history what `node` noticed `age_ms` ago. `task`: the task concerned, if any."""
 
     kind: Kind
     node: str
     detail: str = ""
     age_ms: int = 0
+    task: str = ""
 
 
 class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):

@@ -1,8 +1,16 @@
 """The error tree. Each error has a stable code, an HTTP status and a sentence that says what to do."""
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from typing import ClassVar
 
-from ariacluster.messages import to_text
+from ariacluster.messages import message, to_text
+
+TaskGuard = Callable[[str], AbstractContextManager[object]]
+"""Returns the context in which the task with this id is decided. It may suppress an error, so that the others go on."""
+
+MAX_ERROR_CHARS = 300
+"""Limit for the text of an unexpected error, which must fit into an event."""
 
 
 class AriaClusterError(Exception):
@@ -140,6 +148,15 @@ class FatalError(AriaClusterError):
     """The node must stop, usually because its disk failed. `detail` is its last message."""
 
     code, title = "broken", "The node has to stop"
+
+
+def explain(error: BaseException) -> str:
+    """Return the message for users about any error."""
+    if isinstance(error, BaseExceptionGroup):
+        return explain(error.exceptions[0])
+    if isinstance(error, AriaClusterError):
+        return error.message
+    return message("failure.unexpected", error=f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS])
 
 
 def by_code(code: str) -> type[AriaClusterError]:

@@ -11,14 +11,28 @@ from posixpath import splitext
 from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.error_pages import is_binary
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.url_parser import decoded, lower, split
+from ariacluster.messages import message
 
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
 
 MAX_PARTIAL_NAME_BYTES = MAX_NAME_BYTES - len(".aria2__temp")
 """Limit while a download runs: aria2 adds this suffix for its control file."""
+
+MAX_PATH_BYTES = 3_072
+"""Limit for a path below the download folder. It leaves 1,024 bytes of PATH_MAX for that folder, on any node."""
+
+MAX_PATH_DEPTH = 100
+"""Limit for the parts of a path. Many programs, and some functions of Python, recurse for each."""
+
+STAGING = ".ariacluster"
+"""The folder below the download folder that belongs to the cluster; on the same disk, so that publishing is a rename."""
+
+MAX_HEADER_BYTES = 8_192
+"""The part of a header that is read. Python takes quadratic time for encoded words and for some character sets."""
 
 SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
 """Extensions of server-side scripts, which say nothing about the file that they send."""
@@ -38,9 +52,26 @@ _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³
 """Windows opens a device for these names, whatever their extension."""
 
 
+def split_path(path: str, field: str = "files") -> tuple[str, ...]:
+    """Return the parts of a path below the download folder. Raises `InvalidInput` if it is unsafe, reserved or not portable.
+
+    This alone decides which paths are valid, so that every node can read, copy and delete what any node has published.
+    """
+    parts = tuple(path.split("/"))
+    try:
+        lengths = [len(part.encode()) for part in parts]
+    except UnicodeEncodeError:
+        raise InvalidInput("storage.path_encoding", field=field) from None
+    if {"", ".", ".."} & set(parts) or "\0" in path or parts[0] == STAGING:
+        raise InvalidInput(message("storage.path_outside", path=repr(path[:200])), field=field)
+    if max(lengths) > MAX_NAME_BYTES or len(parts) > MAX_PATH_DEPTH or len(path.encode()) > MAX_PATH_BYTES:
+        raise InvalidInput(message("storage.long_path", path=repr(path[:80])), field=field)
+    return parts
+
+
 def name_from_header(header: bytes) -> str:
     """Return the file name in a Content-Disposition header, or an empty string."""
-    if not (fields := _fields(_DISPOSITION_TYPE.sub("", _decode(header)))):
+    if not (fields := _fields(_DISPOSITION_TYPE.sub("", _decode(header[:MAX_HEADER_BYTES])))):
         return ""
     extended = fields.get("filename*", "")
     if name := to_file_name(_extended(extended)):

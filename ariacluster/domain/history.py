@@ -47,6 +47,7 @@ class Kind(StrEnum):
     TASK_EDITED = "task_edited"
     TASK_CANCELED = "task_canceled"
     TASK_REMOVED = "task_removed"
+    TASK_ERROR = "task_error"
     NODE_JOINED = "node_joined"
     NODE_LEFT = "node_left"
     NODE_LOST = "node_lost"

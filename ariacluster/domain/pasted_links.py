@@ -39,6 +39,7 @@ _START = re.compile(
 _SCHEME = re.compile(r"(h?ttps?|hxxps?|s?ftp)[:：]([/\\／]+)", re.IGNORECASE)
 _SEPARATORS = '\\s<>"`«»“”„‘’「」『』《》【】，。；！？、'
 _END = re.compile(f"[{_SEPARATORS}]")
+_END_OR_MARK = re.compile(rf"\[/|[{_SEPARATORS}()\[\]{{}}']")
 _UNSAFE = re.compile(rf"[{_SEPARATORS}\\\u200c\u200d]")
 _WORD = re.compile(f"[^{_SEPARATORS}]+")
 _NEXT_LINK = rf"(?!(?<=&tr=|&[wxa]s=)[hf])(?!www\.[\w.-]{{1,253}}(?![\w./:-])){_START.pattern}"
@@ -60,7 +61,7 @@ _HASH = re.compile(r"(?:(?:urn:)?btih:)?([0-9A-Fa-f]{40})")
 
 _TOPIC = re.compile(r"urn:btih:([0-9A-Fa-f]{40}|[A-Za-z2-7]{32})(?![0-9A-Za-z])", re.IGNORECASE)
 _WELL_FORMED = re.compile(
-    r"magnet:\?(?:[!-%'-~]+&)*xt=urn:btih:(?:[0-9A-Fa-f]{40}|[A-Za-z2-7]{32})(?:&[!-%'-~]+)*", re.ASCII
+    r"magnet:\?(?>(?:[!-%'-~]+&)*?xt=urn:btih:(?:[0-9A-Fa-f]{40}|[A-Za-z2-7]{32})(?![^&]))(?:&[!-%'-~]+)*", re.ASCII
 )
 
 _FILE_TYPES = BINARY | {
@@ -131,7 +132,9 @@ def _join_lines(text: str) -> str:
 def _end_of(text: str, start: int) -> int:
     """Return the end of the link that begins at `start`."""
     is_magnet = lower(text[start : start + 6]) == "magnet"
-    end = _token_end(text, start)
+    before = text[start - 1 : start]
+    ends_at_bracket = not is_magnet or before in "([{="
+    end = _token_end(text, start, ends_at_bracket=ends_at_bracket)
     if is_magnet:  # its name is often not escaped
         end += len(_text_until(_MAGNET_END if start else _LINE_END, text, end))
     elif _HAS_PATH.search(text, start, end) and (start == 0 or text[end : end + 1] in " \xa0【《「"):
@@ -141,19 +144,29 @@ def _end_of(text: str, start: int) -> int:
     if start == 0 and end == len(text):
         bare = link.rstrip(_PUNCTUATION + (">" if _inside_brackets(link) == link else ")]}>"))
         return len(bare if _has_file_type(bare) and "?" not in bare else link.rstrip("\"',;"))
-    before = text[start - 1 : start]
     if before == "'":
         link = link.partition("'")[0]
     link = link.partition("[/")[0]  # BBCode
-    if not is_magnet or before in "([{=":
+    if ends_at_bracket:
         link = _inside_brackets(link)
     # Signatures and other tokens in base64 can end with an underscore.
     return start + len(link.rstrip(_PUNCTUATION + "_" if before == "_" else _PUNCTUATION))
 
 
-def _token_end(text: str, start: int) -> int:
-    found = _END.search(text, start)
-    return found.start() if found else len(text)
+def _token_end(text: str, start: int, *, ends_at_bracket: bool) -> int:
+    """Return the position of the next separator. Inside the text, stop at the quote or bracket that ends the link: links in
+    a row would each read all the others."""
+    open_brackets: list[str] = []
+    for found in (_END_OR_MARK if start else _END).finditer(text, start):
+        mark = found[0]
+        if mark in "([{":
+            open_brackets.append(mark)
+        elif mark in _CLOSING:
+            if ends_at_bracket and (not open_brackets or open_brackets.pop() != _CLOSING[mark]):
+                return found.start()
+        elif mark != "'" or text[start - 1] == "'":
+            return found.start()
+    return len(text)
 
 
 def _text_until(end: re.Pattern[str], text: str, start: int) -> str:

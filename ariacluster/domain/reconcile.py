@@ -5,12 +5,14 @@ out the actions; each one brings the actual state closer to the desired one.
 """
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import nullcontext
 from hashlib import blake2b
 from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 
+from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.queue import overtakes, queue_key
 from ariacluster.domain.task import Result, Task, TaskSpec, TaskState
 
@@ -177,15 +179,15 @@ def task_of(action: Action) -> str:
     return action.task.id
 
 
-def batch_by_kind(actions: Iterable[Action]) -> list[list[list[Action]]]:
+def batch_by_kind(actions: Iterable[Action], alone: Collection[str] = ()) -> list[list[list[Action]]]:
     """Return the action sequence of each task, grouped by the types of their actions, so that each group can run as a
-    batch."""
+    batch. Each task in `alone` gets a group of its own."""
     chains: dict[str, list[Action]] = {}
     for action in actions:
         chains.setdefault(task_of(action), []).append(action)
-    alike: dict[tuple[type, ...], list[list[Action]]] = {}
-    for chain in chains.values():
-        alike.setdefault(tuple(map(type, chain)), []).append(chain)
+    alike: dict[tuple[type, ...] | str, list[list[Action]]] = {}
+    for task_id, chain in chains.items():
+        alike.setdefault(task_id if task_id in alone else tuple(map(type, chain)), []).append(chain)
     return list(alike.values())
 
 
@@ -203,6 +205,7 @@ def plan(
     deletions: Iterable[str] = (),
     full: bool = False,
     seed: bool = True,
+    guard: TaskGuard = nullcontext,
 ) -> list[Action]:
     """Return the next actions for `node`.
 
@@ -219,33 +222,35 @@ def plan(
     fetching: set[str] = set()
     for task in rows:
         wanted.add(task.id)
-        folder, download = staged.get(task.id), downloads.get(task.id)
-        if ended := _report_published(folder, task) or _publish_complete(folder, task):
-            actions.append(ended)
-            continue
-        if task.holder is not None:
-            fetching.add(task.id)
-            actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
-            continue
-        used = folder is not None and folder.receipt is not None
-        if used or download is None or attempts.get(task.id) != task.attempt:
-            if download is not None:
-                actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted
-            if used:
-                actions.append(DeleteStaging(task.id))
-            if not full and task.id not in held:
-                actions.append(AddDownload(task, discard_existing=used or task.data_node != node))
-        elif full and download.status in ("active", "waiting", "paused") and not download.seeding:
-            actions.append(RemoveDownload(task.id))
-        else:
-            actions.extend(_follow(task, download, probes))
+        with guard(task.id):
+            folder, download = staged.get(task.id), downloads.get(task.id)
+            if ended := _report_published(folder, task) or _publish_complete(folder, task):
+                actions.append(ended)
+                continue
+            if task.holder is not None:
+                fetching.add(task.id)
+                actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
+                continue
+            used = folder is not None and folder.receipt is not None
+            if used or download is None or attempts.get(task.id) != task.attempt:
+                if download is not None:
+                    actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted
+                if used:
+                    actions.append(DeleteStaging(task.id))
+                if not full and task.id not in held:
+                    actions.append(AddDownload(task, discard_existing=used or task.data_node != node))
+            elif full and download.status in ("active", "waiting", "paused") and not download.seeding:
+                actions.append(RemoveDownload(task.id))
+            else:
+                actions.extend(_follow(task, download, probes))
     # These come first: a hand-off and aria2 must not write to the same folder.
     actions[:0] = [StopTransfer(task_id) for task_id in transfers if task_id not in fetching]
     wanted |= {gid for gid, download in downloads.items() if seed and _may_seed(node, download, tasks.get(gid))}
     actions.extend(RemoveDownload(gid) for gid in downloads if gid not in wanted)
     for task_id in staged:
-        if task_id not in wanted and (action := _check_folder(node, task_id, staged[task_id], tasks)):
-            actions.append(action)
+        with guard(task_id):
+            if task_id not in wanted and (action := _check_folder(node, task_id, staged[task_id], tasks)):
+                actions.append(action)
     # While there is a staging folder, its files may still be published.
     due = (task_id for task_id in deletions if task_id not in staged and task_id not in downloads)
     actions.extend(map(DeleteFiles, islice(due, MAX_DELETIONS)))

@@ -6,6 +6,7 @@ the same commands again, which the state machine applies only once.
 
 import math
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from itertools import accumulate, islice, takewhile
 
@@ -13,6 +14,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from ariacluster.domain.commands import Assign, Command, Move, Release, UseSpare
+from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.member import NodeView, StatusReport
 from ariacluster.domain.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster.domain.placement import (
@@ -92,20 +94,25 @@ def _received_bytes(table: StateStore, view: NodeView) -> int:
     return sum(task.size - _unwritten_bytes(task, report) for task in here if task.assigned_to == view.member.id)
 
 
-def decide(table: StateStore, nodes: Iterable[NodeView], now: int, *, node_timeout: float) -> list[Command]:
+def decide(
+    table: StateStore, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
+) -> list[Command]:
     """Return the commands to propose now (`now` in ms, `node_timeout` in seconds), at most `MAX_COMMANDS`; call again
     for more.
 
     The cost grows with the number of assignments times nodes and with the number of distinct requirements, not with the
     number of tasks.
     """
-    return _Decision(table, nodes, now, node_timeout).commands()
+    return _Decision(table, nodes, now, node_timeout, guard).commands()
 
 
 class _Decision:
     """One decision. It keeps track of its own assignments, which the state does not have yet."""
 
-    def __init__(self, table: StateStore, nodes: Iterable[NodeView], now: int, node_timeout: float) -> None:
+    def __init__(
+        self, table: StateStore, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
+    ) -> None:
+        self._guard = guard
         self._table = table
         self._now = now
         self._strategy = table.settings.strategy
@@ -147,8 +154,9 @@ class _Decision:
             if view:
                 reason = message("released.silent", node=view.member.name, seconds=round(silent))
             for task in self._table.assigned_to(node):
-                crashed = view is not None and view.vanished and not self._had_network_problem(task)
-                yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
+                with self._guard(task.id):
+                    crashed = view is not None and view.vanished and not self._had_network_problem(task)
+                    yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
 
     def _had_network_problem(self, task: Task) -> bool:
         """Return whether a node that seemed to have crashed during this task is back without having restarted."""
@@ -166,8 +174,9 @@ class _Decision:
         for node, view in self._views.items():
             for task_id, size in view.report.spares.items() if view.report and view.online else ():
                 task = self._table.tasks.get(task_id)
-                if task and task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
-                    yield UseSpare(task.id, task.attempt, node)
+                with self._guard(task_id):
+                    if task and task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
+                        yield UseSpare(task.id, task.attempt, node)
 
     def _expected_bytes(self, task: Task) -> float:
         """Return the bytes that the attempt will have by the time that another one could start; infinite if unknown."""
@@ -184,17 +193,18 @@ class _Decision:
         held = {origin for origin, hold in self._table.origins.items() if hold.until > self._now + LONG_HOLD_MS}
         for c in self._nodes.values() if held or self._table.absences else ():
             for task in self._table.idle_at(c.id) if c.view.online else ():
-                absence = self._table.absence_of(c.id, origins_of(task.spec))
-                if absence is not None and absence.until > self._now + LONG_HOLD_MS:
-                    reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
-                    yield Release(task.id, task.attempt, reason, only_if_idle=True)
-                elif origins := held.intersection(origins_of(task.spec)):
-                    yield Release(
-                        task.id,
-                        task.attempt,
-                        message("released.throttled", server=min(origins)),
-                        only_if_idle=True,
-                    )
+                with self._guard(task.id):
+                    absence = self._table.absence_of(c.id, origins_of(task.spec))
+                    if absence is not None and absence.until > self._now + LONG_HOLD_MS:
+                        reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
+                        yield Release(task.id, task.attempt, reason, only_if_idle=True)
+                    elif origins := held.intersection(origins_of(task.spec)):
+                        yield Release(
+                            task.id,
+                            task.attempt,
+                            message("released.throttled", server=min(origins)),
+                            only_if_idle=True,
+                        )
 
     def _evacuate(self) -> Iterator[Command]:
         """Move tasks with their partial data from nodes that are draining, failing or running out of disk space."""
@@ -233,17 +243,18 @@ class _Decision:
 
     def _move(self, task: Task, why: str, others: Iterable[Candidate], *, idle: bool = False) -> Iterator[Move]:
         others = (c for c in others if self._access(c.id, origins_of(task.spec)) is Access.FREE)
-        if not self._may_return(task.data_node) and (choice := choose(task, others, self._strategy)):
-            self._record(choice.node, task)
-            yield Move(
-                task.id,
-                task.attempt + 1,
-                choice.node,
-                message("placement.moved", choice=choice.reason, reason=why),
-                connections=task.connections,
-                transfer=self._reachable(task.data_node),
-                only_if_idle=idle,
-            )
+        with self._guard(task.id):
+            if not self._may_return(task.data_node) and (choice := choose(task, others, self._strategy)):
+                self._record(choice.node, task)
+                yield Move(
+                    task.id,
+                    task.attempt + 1,
+                    choice.node,
+                    message("placement.moved", choice=choice.reason, reason=why),
+                    connections=task.connections,
+                    transfer=self._reachable(task.data_node),
+                    only_if_idle=idle,
+                )
 
     def _is_nearly_done(self, view: NodeView, task: Task) -> bool:
         progress = view.report.progress_of(task.id, task.attempt) if view.report else None
@@ -263,12 +274,13 @@ class _Decision:
                 walk.skip_group(place.requirements)
                 continue
             task = self._table.tasks[place.task_id]
-            connections = self._connections(task, place.origins)
-            if connections is None or self._may_return(task.data_node):
-                continue
-            nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
-            if choice := self._choose(task, place.origins, nodes):
-                yield self._assignment(task, place.origins, choice, connections)
+            with self._guard(task.id):
+                connections = self._connections(task, place.origins)
+                if connections is None or self._may_return(task.data_node):
+                    continue
+                nodes = [c._replace(open_slots=1) for c in self._nodes.values() if self._may_overtake(task, c)]
+                if choice := self._choose(task, place.origins, nodes):
+                    yield self._assignment(task, place.origins, choice, connections)
 
     def _may_overtake(self, task: Task, c: Candidate) -> bool:
         overtaken = len(list(takewhile(partial(overtakes, task), self._table.idle_at(c.id))))
@@ -281,21 +293,22 @@ class _Decision:
         walk = self._table.queue.walk(self._now)
         for place in walk:
             task = self._table.tasks[place.task_id]
-            connections = self._connections(task, place.origins)
-            if connections is None:
-                walk.skip_line()
-                continue
-            if self._may_return(task.data_node):
-                continue
-            choice = self._choose(task, place.origins, self._nodes.values())
-            if choice is None:
-                if self._table.absences.keys().isdisjoint(place.origins):
-                    # No node can take this task, so none can take others with the same requirements.
-                    walk.skip_group(place.requirements)
-                else:
+            with self._guard(task.id):
+                connections = self._connections(task, place.origins)
+                if connections is None:
                     walk.skip_line()
-                continue
-            yield self._assignment(task, place.origins, choice, connections)
+                    continue
+                if self._may_return(task.data_node):
+                    continue
+                choice = self._choose(task, place.origins, self._nodes.values())
+                if choice is None:
+                    if self._table.absences.keys().isdisjoint(place.origins):
+                        # No node can take this task, so none can take others with the same requirements.
+                        walk.skip_group(place.requirements)
+                    else:
+                        walk.skip_line()
+                    continue
+                yield self._assignment(task, place.origins, choice, connections)
             if not any(c.is_available for c in self._nodes.values()):
                 return
 

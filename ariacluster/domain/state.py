@@ -309,10 +309,10 @@ class StateStore:
         self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}
         self._members_changed = True
 
-    def note(self, kind: Kind, node: str = "", detail: str = "", age_ms: int = 0) -> None:
+    def note(self, kind: Kind, node: str = "", detail: str = "", age_ms: int = 0, task: Task | None = None) -> None:
         """Record an event about the cluster or a node. It enters the history once the proposal is applied."""
         self._notes.append(
-            Note(kind, node=node, node_name=self.name_of(node) if node else "", detail=detail, age_ms=age_ms)
+            Note(kind, task, node=node, node_name=self.name_of(node) if node else "", detail=detail, age_ms=age_ms)
         )
 
     def mark(self) -> "Mark":

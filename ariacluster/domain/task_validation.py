@@ -16,7 +16,7 @@ from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS
 from ariacluster.domain.aria2_options import ALLOWED, REFUSED
 from ariacluster.domain.duplicates import identities, info_hash_of
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_names import MAX_NAME_BYTES
+from ariacluster.domain.file_names import MAX_NAME_BYTES, STAGING, split_path
 from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import Copies, Priority, TaskSpec, spec_size
@@ -49,7 +49,7 @@ DOCUMENTS = (".torrent", ".metalink", ".meta4")
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """Hash types that every aria2 build supports, with their length in hex digits."""
 
-RESERVED = ".ariacluster"
+RESERVED = STAGING
 """Prefix of the cluster's own files in the download folder."""
 
 _HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
@@ -281,7 +281,8 @@ def _folder(path: str, field: str) -> str:
         raise InvalidInput("input.folder_outside", field=field)
     if any(len(part.encode()) > MAX_NAME_BYTES or part.startswith(RESERVED) for part in pure.parts):
         raise InvalidInput("input.folder_name", field=field)
-    return "" if str(pure) == "." else str(pure)
+    split_path("/".join((*pure.parts, "x" * MAX_NAME_BYTES)), field)  # any file name must fit into it
+    return "/".join(pure.parts)
 
 
 def _options(options: Mapping[str, Any]) -> dict[str, str]:

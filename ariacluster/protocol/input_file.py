@@ -31,7 +31,7 @@ NEEDED = frozenset({"load-cookies", "dry-run"})
 
 _KNOWN = frozenset({*DOWNLOAD_OPTIONS, *PROCESS_OPTIONS, *REFUSED})
 
-_OPTION = re.compile(r"\s*([\w-]*)\s*=")
+_OPTION = re.compile(r"\s*+([\w-]*)\s*=")
 
 
 class InputEntry(NamedTuple):

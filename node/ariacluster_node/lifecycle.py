@@ -1,22 +1,35 @@
-"""Start and stop a process: file limit, signals, and background tasks that end together."""
+"""Start and stop a process: file limit, signals, background tasks that end together, and a watchdog."""
 
 import asyncio
 import contextlib
 import ctypes
+import faulthandler
 import gc
+import os
 import resource
 import signal
+import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any
+from typing import Any, TypeVar
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, FatalError, StartFailed
 
 log = structlog.get_logger()
 
 OPEN_FILES = 16_384
 """Open files and sockets that a node may need for connections, downloads and the Raft log."""
+
+FIRST_RESTART_S, MAX_RESTART_S = 0.5, 30.0
+"""Seconds until a service that has failed runs again. The pause doubles each time."""
+
+HANG_S = 60
+"""Seconds after which an event loop that doesn't turn ends the node. A machine that swaps needs many."""
+
+WATCHDOG_INTERVAL_S = 2
+
+T = TypeVar("T")
 
 
 def raise_file_limit() -> None:
@@ -87,3 +100,60 @@ async def background_tasks(*loops: Coroutine[Any, Any, None]) -> AsyncIterator[N
         finally:
             for task in running:
                 task.cancel()
+
+
+async def keep_running(service: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Run the service until it returns, and again after each error. Only `FatalError` and `StartFailed` are raised."""
+    clock, pause = asyncio.get_running_loop().time, FIRST_RESTART_S
+    while True:
+        began, run = clock(), asyncio.create_task(service())
+        try:
+            # In a task of its own: before Python 3.13, a `TaskGroup` drops a cancellation that arrives with an error.
+            await asyncio.wait({run})
+        finally:
+            run.cancel()
+            await asyncio.gather(run, return_exceptions=True)
+        try:
+            return run.result()
+        except* (FatalError, StartFailed):
+            raise
+        except* Exception:
+            pause = FIRST_RESTART_S if clock() - began > MAX_RESTART_S else pause
+            log.exception("service failed", service=service.__qualname__, again_in=pause)
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, MAX_RESTART_S)
+
+
+async def exit_if_loop_hangs() -> None:
+    """Until cancelled, end the process with a traceback if the event loop hangs for `HANG_S`.
+
+    `faulthandler.dump_traceback_later` would also count the time in which the process was stopped, and end a healthy node.
+    So a thread counts its own rounds. Code that holds the GIL, such as `re`, stops that thread too: then a timer of the
+    process's CPU time expires.
+    """
+    loop, answered, ended = asyncio.get_running_loop(), threading.Event(), threading.Event()
+
+    def watch() -> None:
+        silent = 0
+        while not ended.wait(WATCHDOG_INTERVAL_S):
+            signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
+            silent = 0 if answered.is_set() else silent + WATCHDOG_INTERVAL_S
+            if silent >= HANG_S:
+                os.write(2, b"The event loop hangs.\n")
+                faulthandler.dump_traceback(2)
+                os._exit(1)
+            answered.clear()
+            loop.call_soon_threadsafe(answered.set)
+
+    signal.signal(signal.SIGVTALRM, signal.SIG_DFL)
+    faulthandler.register(signal.SIGVTALRM, 2, chain=True)  # the default action follows, and ends the process
+    signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
+    thread = threading.Thread(target=watch, name="watchdog", daemon=True)
+    thread.start()
+    try:
+        await asyncio.Event().wait()
+    finally:
+        ended.set()
+        thread.join()
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        faulthandler.unregister(signal.SIGVTALRM)

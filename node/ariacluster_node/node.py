@@ -135,13 +135,14 @@ class Node:
 
     async def run(self) -> None:
         """Join or create a cluster and work in it until cancelled. Raise `FatalError` if the node cannot go on."""
-        async with lifecycle.background_tasks(
-            self._run_in_clusters(),
-            self._event_hub.run(),
-            self._counters.run(),
-            self._supervisor.run(),
-            Incidents(self._replica, self._worker, self._downloader, self._clock).run(),
-        ):
+        services = [
+            lifecycle.exit_if_loop_hangs,
+            self._event_hub.run,
+            self._counters.run,
+            self._supervisor.run,
+            Incidents(self._replica, self._worker, self._downloader, self._clock).run,
+        ]
+        async with lifecycle.background_tasks(self._run_in_clusters(), *map(lifecycle.keep_running, services)):
             # The web app stops first, so that the node still carries out what a user has just asked for.
             await (self._run_web_app(self._ui_socket) if self._ui_socket else asyncio.Event().wait())
 
@@ -474,11 +475,11 @@ class Node:
             names=self._host_names,
             networks=settings.allow_network,
         )
-        await webapp_process.WebApp(command, listener).run()
+        await lifecycle.keep_running(webapp_process.WebApp(command, listener).run)
 
     async def _run_in_clusters(self) -> None:
         """Work in one cluster after the other: clusters can merge."""
-        membership = await self._bootstrap.run()
+        membership = await lifecycle.keep_running(self._bootstrap.run)
         await self._state_store.tidy(membership.cluster_id)
         self._replica.import_done = await self._state_store.pending_import(membership.cluster_id) is None
         while True:
@@ -491,23 +492,23 @@ class Node:
         self._replica.attach(consensus)
         try:
             loops = [
-                self._local_node.run(),
-                self._voter_manager.run(),
-                self._task_scheduler.run(),
-                self._copy_scheduler.run(),
-                CopyAudit(self._replica, self._published, self._folders).run(),
-                self._lost_node_monitor.run(),
-                self._heartbeats.run(),
-                self._documents.run(),
-                self._usage.run(),
-                self._notifications.run(),
-                self._register(),
+                self._local_node.run,
+                self._voter_manager.run,
+                self._task_scheduler.run,
+                self._copy_scheduler.run,
+                CopyAudit(self._replica, self._published, self._folders).run,
+                self._lost_node_monitor.run,
+                self._heartbeats.run,
+                self._documents.run,
+                self._usage.run,
+                self._notifications.run,
+                self._register,
             ]
             if self._settings.witness:
                 self._worker.problem = ""
             else:
-                loops.append(self._worker.run())
-            async with lifecycle.background_tasks(*loops):
+                loops.append(self._worker.run)
+            async with lifecycle.background_tasks(*map(lifecycle.keep_running, loops)):
                 return await self._wait_for_merge()
         except asyncio.CancelledError:
             await self._voter_manager.release_vote()
@@ -542,7 +543,7 @@ class Node:
             self._failure.set_result(reason)
 
     async def _wait_for_merge(self) -> Membership:
-        merge = asyncio.create_task(self._cluster_merge.wait_for_merge())
+        merge = asyncio.create_task(lifecycle.keep_running(self._cluster_merge.wait_for_merge))
         events: set[asyncio.Future[Any]] = {merge, self._failure}
         try:
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)

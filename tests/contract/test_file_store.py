@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import NotFound
+from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import FileEntry
 from ariacluster_node.adapters.storage.published_files import FileList, PublishedFiles
-from ariacluster_node.adapters.storage.safe_paths import DATA, STAGING
+from ariacluster_node.adapters.storage.safe_paths import DATA
 from ariacluster_node.ports.storage import FileStore, FileToZip, PublishedFile
 from tests.support.fake_file_store import FakeFileStore
 

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
+from ariacluster.domain.file_names import STAGING
 from ariacluster_node.adapters.storage.published_files import FileList, PublishedFiles, delete_published
-from ariacluster_node.adapters.storage.safe_paths import DATA, STAGING
+from ariacluster_node.adapters.storage.safe_paths import DATA
 from ariacluster_node.ports.storage import FileToZip, PublishedFile
 
 A, B, NODE = "00000000000000aa", "00000000000000bb", "00000000000000ee"

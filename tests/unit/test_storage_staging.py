@@ -15,7 +15,6 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
 from ariacluster.messages import to_text
 from ariacluster_node.adapters.storage import renames as publication
-from ariacluster_node.adapters.storage.safe_paths import remove
 from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
 from ariacluster_node.ports.storage import PublishRequest
 from tests.support.control_file import control_file
@@ -361,7 +360,9 @@ async def test_data_lost_by_the_disk_is_never_published(
     assert below(root) == {"film.mkv": b"12345"}
 
 
-async def test_folders_may_nest_deeper_than_the_recursion_limit(folders: LocalDownloadStorage, root: Path) -> None:
+async def test_folders_deeper_than_the_recursion_limit_are_refused_and_discarded(
+    folders: LocalDownloadStorage, root: Path
+) -> None:
     """aria2 creates any path that a torrent names."""
     place = os.fspath(await folders.open(A, discard_existing=True))
     for _ in range(sys.getrecursionlimit()):
@@ -369,12 +370,12 @@ async def test_folders_may_nest_deeper_than_the_recursion_limit(folders: LocalDo
         os.mkdir(place)
     (Path(place) / "x").write_bytes(b"x")
     assert await folders.describe_partial(A) is None
-    receipt = await publish(folders, A, 1, "")
-    assert (receipt.result.file_count, receipt.result.total_bytes) == (1, 1)
-    assert (await folders.list_staging())[A].receipt == receipt
+    with pytest.raises(Unavailable, match="too deep"):
+        await publish(folders, A, 1, "")
+    assert (await folders.list_staging())[A].receipt is None
     await discard(folders, A)
     assert os.listdir(root / ".ariacluster" / NODE) == []
-    remove(root / "a")  # too deep for pytest's cleanup
+    assert not (root / "a").exists()
 
 
 def test_number_goes_before_the_extension_within_the_length_limit() -> None:

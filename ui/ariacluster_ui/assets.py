@@ -30,7 +30,7 @@ STYLE_SHEETS = (
 )  # fmt: skip
 """Later ones override earlier ones. `base` has the frame and everything that pages share."""
 
-PRELOADED = ("index.js", *sorted(set(re.findall(r'"ariacluster/(.+)";', (SCRIPTS / "index.js").read_text()))))
+PRELOADED = ("index.js", *sorted(set(re.findall(r'"ariacluster/([^"]+)";', (SCRIPTS / "index.js").read_text()))))
 """Modules that every page needs. The browser fetches them while it still parses the page."""
 
 MAX_AGE_S = 365 * 24 * 3600
@@ -108,7 +108,7 @@ def _remove_quasar_styles() -> None:
     """No component uses them, and on a slow connection the page would stay blank for two more seconds."""
     assert templates.env.loader is not None
     page, _, _ = templates.env.loader.get_source(templates.env, "index.html")
-    templates.env.loader = DictLoader({"index.html": re.sub(r"@import url.*;", "", page)})
+    templates.env.loader = DictLoader({"index.html": re.sub(r"@import url[^@;]*;", "", page)})
 
 
 def path_prefix(headers: Any, root_path: str) -> str:

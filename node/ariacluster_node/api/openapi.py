@@ -90,7 +90,7 @@ def _response_type(operation: Operation) -> Any:
 
 def _operation_id(operation: Operation) -> str:
     """Return the name of the method in generated clients: `get_tasks`, `get_task`, `move_task`."""
-    words = re.findall("[a-z]+", re.sub(r"s?/\{.*?\}", "", operation.path))
+    words = re.findall("[a-z]+", re.sub(r"s?/\{[^{}]*\}", "", operation.path))
     if operation.method != "post":
         return "_".join(["update" if operation.method == "patch" else operation.method, *words])
     return "_".join([words[-1], *words[:-1]]) if len(words) > 1 else f"create_{words[0].removesuffix('s')}"

@@ -15,6 +15,7 @@ import psutil
 
 from ariacluster.domain.cluster_choice import Membership
 from ariacluster.domain.errors import StartFailed
+from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.messages import to_text
 from ariacluster.units import format_size
@@ -22,7 +23,6 @@ from ariacluster_node import listening_sockets
 from ariacluster_node.adapters.aria2.binary import ADVICE, locate
 from ariacluster_node.adapters.storage.download_folder import SAVED_FILE, Marker
 from ariacluster_node.adapters.storage.node_state import NodeState
-from ariacluster_node.adapters.storage.safe_paths import STAGING
 from ariacluster_node.config import Settings
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 

@@ -1,7 +1,7 @@
 """The actual state of this node: aria2, staging folders and disk."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,7 +10,7 @@ import structlog
 
 from ariacluster.domain import copy_placement, retry
 from ariacluster.domain.aria2_crashes import AttemptRef, CrashingTask, CrashTracker
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, TaskGuard, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.reconcile import Download, StagingFolder, corrected_order
 from ariacluster.domain.settings import ClusterSettings
@@ -269,12 +269,12 @@ class StagingIndex:
         }
         self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | refused
 
-    async def measure_spares(self, task_ids: Sequence[str]) -> None:
+    async def measure_spares(self, task_ids: Sequence[str], guard: TaskGuard = nullcontext) -> None:
         """Set `spares` to the partial downloads of these tasks. Nothing writes to them, so each is measured once."""
         self.spares = {task_id: self.spares[task_id] for task_id in task_ids if task_id in self.spares}
         for task_id in task_ids:
             if task_id not in self.spares:
-                with suppress(Unavailable):
+                with guard(task_id), suppress(Unavailable):
                     self.spares[task_id] = await self._folders.completed_bytes(task_id)
 
     def mark_rejected(self, task_id: str) -> None:

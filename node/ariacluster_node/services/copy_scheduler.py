@@ -18,6 +18,7 @@ from ariacluster_node.ports.storage import DownloadStorage, FileStore
 from ariacluster_node.services.concurrency import WakeEvent
 from ariacluster_node.services.node_liveness import NodeStatusTable
 from ariacluster_node.services.replica import Replica
+from ariacluster_node.services.task_errors import TaskErrors
 
 log = structlog.get_logger()
 
@@ -43,6 +44,7 @@ class CopyScheduler:
         self._peers = peers
         self._replica = replica
         self._node_status = node_status
+        self._errors = TaskErrors(replica)
         self._due: set[str] = set()
         self._available: set[str] = set()
         self._next_full_check = 0.0
@@ -55,6 +57,7 @@ class CopyScheduler:
             await self._wake.wait(INTERVAL_S, at_least=MIN_PAUSE_S)
             try:
                 await self._round()
+                await self._errors.report()
             except AriaClusterError as error:
                 log.info("copies postponed", reason=error.detail)
                 self._next_full_check = 0.0
@@ -86,7 +89,7 @@ class CopyScheduler:
                 return
             decided = self._decide(task_ids[start : start + TASKS_PER_STEP], free)
             if commands := list(filter(None, await asyncio.gather(*map(self._confirmed, decided)))):
-                await self._replica.propose(commands)
+                await self._errors.propose(commands)
             await asyncio.sleep(0)
 
     async def _confirmed(self, command: Command) -> Command | None:
@@ -98,7 +101,7 @@ class CopyScheduler:
         for member, location in holders_of(task, table.members).values():
             if location.key == command.key or location.node != member.id or member.id not in self._available:
                 continue
-            with suppress(AriaClusterError):
+            with self._errors.guard(task.id, "confirm"), suppress(AriaClusterError):
                 listing = await self._peers.fetch_files(member.api_address, task.id)
                 if listing.online:
                     is_whole = listing.files and all(file.available == file.length for file in listing.files)
@@ -111,13 +114,14 @@ class CopyScheduler:
         table = self._replica.table
         commands: list[Command] = []
         for task in filter(None, map(table.tasks.get, task_ids)):
-            plan = copy_placement.plan(table, task, free)
-            commands += plan.cleanup
-            for target in plan.copy_to:
-                log.info("copy added", task=task.id, to=target.name)
-                commands.append(Submit(token_hex(8), copy_placement.copy_spec(task, target.id, automatic=True)))
-                if target.id in free:
-                    free[target.id] -= copy_placement.size_of(task)
+            with self._errors.guard(task.id):
+                plan = copy_placement.plan(table, task, free)
+                commands += plan.cleanup
+                for target in plan.copy_to:
+                    log.info("copy added", task=task.id, to=target.name)
+                    commands.append(Submit(token_hex(8), copy_placement.copy_spec(task, target.id, automatic=True)))
+                    if target.id in free:
+                        free[target.id] -= copy_placement.size_of(task)
         return commands
 
 
@@ -128,6 +132,7 @@ class CopyAudit:
         self._replica = replica
         self._store = store
         self._folders = folders
+        self._errors = TaskErrors(replica)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -137,7 +142,9 @@ class CopyAudit:
             left = left or list(self._replica.table.deliveries)
             try:
                 for _ in range(min(len(left), TASKS_PER_STEP)):
-                    await self._check(left.pop())
+                    with self._errors.guard(left[-1], "audit"), suppress(AriaClusterError):
+                        await self._check(left.pop())
+                await self._errors.report()
             except AriaClusterError as error:
                 log.info("copies not checked", reason=error.detail)
 

@@ -18,7 +18,7 @@ import structlog
 
 from ariacluster.domain import aria2_option_values
 from ariacluster.domain.aria2_errors import COPY_FAILED
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable, explain
 from ariacluster.domain.locations import sources_of
 from ariacluster.domain.reconcile import Download
 from ariacluster.domain.task import Task, TaskState
@@ -264,6 +264,15 @@ class _Copy:
     def is_active(self) -> bool:
         return self.work is not None and not self.work.done()
 
+    async def run(self) -> None:
+        try:
+            await self.receiver.run(self.job.checksum)
+        except (AriaClusterError, OSError):
+            raise
+        except Exception:
+            log.exception("copy failed", task=self.job.gid)
+            raise
+
     def poll(self) -> Download:
         now, (then, received) = asyncio.get_running_loop().time(), self._sample
         if now - then >= SPEED_WINDOW_S:
@@ -281,6 +290,8 @@ class _Copy:
         except OSError as error:
             code = DISK_FULL if error.errno == errno.ENOSPC else IO_ERROR
             return download(status="error", error_code=code, error_message=str(error))
+        except Exception as error:
+            return download(status="error", error_code=IO_ERROR, error_message=explain(error))
         return download(status="complete")
 
 
@@ -344,7 +355,7 @@ class CopyDownloader:
         self._aria2_active = sum(one.status == "active" and not one.seeding for one in downloads.values())
         for copy in self._copies.values():
             if copy.work is None and len(self._active()) < max(1, self._limits.slots - self._aria2_active):
-                copy.work = asyncio.create_task(copy.receiver.run(copy.job.checksum))
+                copy.work = asyncio.create_task(copy.run())
                 copy.work.add_done_callback(lambda _: self._notify())
         if self._left_for_aria2() != self._aria2_limits:
             await self.set_limits(self._limits)

@@ -55,6 +55,8 @@ class HandoffTarget:
         self._transfers: dict[str, _Transfer] = {}
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self._on_end: Callable[[], None] = lambda: None
+        self.on_error: Callable[[str, Exception], None] = lambda _task_id, _error: None
+        """Called with the task's id after an unexpected error. The transfer is forgotten."""
 
     def attach(self, group: asyncio.TaskGroup, on_end: Callable[[], None]) -> None:
         """Drop all transfers and run new ones in `group`. `on_end` is called when a transfer ends."""
@@ -71,7 +73,7 @@ class HandoffTarget:
         assert self._group is not None  # the worker runs
         transfer = _Transfer(task, self._replica, self._folders, self._peers)
         self._transfers[task.id] = transfer
-        transfer.work = self._group.create_task(self._run(transfer))
+        transfer.work = self._group.create_task(self._run(task.id, transfer))
 
     async def drop(self, task_id: str) -> None:
         """Cancel and forget a transfer. It writes no more when this returns."""
@@ -79,10 +81,13 @@ class HandoffTarget:
             transfer.work.cancel()
             await asyncio.wait({transfer.work})
 
-    async def _run(self, transfer: "_Transfer") -> None:
+    async def _run(self, task_id: str, transfer: "_Transfer") -> None:
         try:
             async with self._slots:
                 await transfer.run()
+        except Exception as error:
+            self._transfers.pop(task_id, None)
+            self.on_error(task_id, error)
         finally:
             self._on_end()
 

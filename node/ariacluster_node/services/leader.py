@@ -32,6 +32,7 @@ from ariacluster_node.ports.system import Clock
 from ariacluster_node.services.concurrency import WakeEvent, until_next
 from ariacluster_node.services.node_liveness import NodeStatusTable
 from ariacluster_node.services.replica import Replica
+from ariacluster_node.services.task_errors import TaskErrors
 
 log = structlog.get_logger()
 
@@ -53,6 +54,7 @@ class TaskScheduler:
         self._node_status = node_status
         self._clock = clock
         self._node_timeout = node_timeout
+        self._errors = TaskErrors(replica, fails=lambda task: task.state is TaskState.PENDING)
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
@@ -70,6 +72,7 @@ class TaskScheduler:
             try:
                 if self._replica.is_active_leader and (commands := self._decide()):
                     await self._propose(commands)
+                await self._errors.report()
             except AriaClusterError as error:
                 log.warning("scheduling paused", reason=error.detail)
 
@@ -88,15 +91,16 @@ class TaskScheduler:
         if rewind := deadlines.check(table, now):
             log.warning("time went back, correcting deadlines", seconds=(table.latest_at - now) // 1000)
             return [rewind]
-        return scheduler.decide(table, self._node_status.views(), now, node_timeout=node_timeout)
+        return scheduler.decide(
+            table, self._node_status.views(), now, node_timeout=node_timeout, guard=self._errors.guard
+        )
 
     async def _propose(self, commands: list[Command]) -> None:
         """Commit the decisions. The next ones are made only after that, so no task is assigned twice."""
         previous_nodes = {
             command.task: self._node_of(command.task) for command in commands if isinstance(command, Move | Release)
         }
-        outcomes = await self._replica.propose(commands)
-        for command, outcome in zip(commands, outcomes, strict=True):
+        for command, outcome in await self._errors.propose(commands):
             match command:
                 case _ if isinstance(outcome, Refusal):
                     log.info("assignment superseded", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]

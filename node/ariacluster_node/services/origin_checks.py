@@ -53,7 +53,7 @@ class BackgroundChecks:
         self._origins = origins
         self._folders = folders
         self._group: asyncio.TaskGroup | None = None
-        self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult]] = {}
+        self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
         self._gate = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._on_answer: Callable[[], None] = lambda: None
 
@@ -64,7 +64,8 @@ class BackgroundChecks:
         self._group, self._on_answer = group, on_answer
 
     def result(self, kind: CheckKind, task: Task) -> CheckResult | None:
-        """Return the result once, and None until it is there. The first call starts the check."""
+        """Return the result once, and None until it is there. The first call starts the check. Raises the check's
+        error if it was unexpected."""
         key = (kind, task.id, task.attempt)
         query = self._running.get(key)
         if query is None:
@@ -74,14 +75,16 @@ class BackgroundChecks:
         if not query.done():
             return None
         del self._running[key]
-        return query.result()
+        if isinstance(answer := query.result(), Exception):
+            raise answer
+        return answer
 
     def keep_only(self, wanted: Collection[tuple[str, int]]) -> None:
         """Cancel the checks of all other tasks and attempts."""
         for key in [key for key in self._running if key[1:] not in wanted]:
             self._running.pop(key).cancel()
 
-    async def _ask(self, kind: CheckKind, task: Task) -> CheckResult:
+    async def _ask(self, kind: CheckKind, task: Task) -> CheckResult | Exception:
         try:
             if kind is CheckKind.DISK:
                 await self._folders.sync(PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec)))
@@ -96,6 +99,8 @@ class BackgroundChecks:
                 return CheckResult(await self._origins.probe(task.spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
+        except Exception as error:
+            return error  # raised here, it would end the task group with all other checks
 
     async def _probe_partial(self, task: Task) -> Probe | None:
         """Return what aria2 would get for the link; None if there is no partial file to protect."""

@@ -13,11 +13,12 @@ import structlog
 from ariacluster.domain import reconcile, task_validation
 from ariacluster.domain.aria2_crashes import AttemptRef
 from ariacluster.domain.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
-from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member, Progress
 from ariacluster.domain.reconcile import (
     Action,
     AddDownload,
+    DeleteFiles,
     DeleteStaging,
     Download,
     RemoveDownload,
@@ -39,6 +40,7 @@ from ariacluster_node.services.credential_encryption import CredentialStore
 from ariacluster_node.services.handoff import HandoffTarget
 from ariacluster_node.services.origin_checks import BackgroundChecks
 from ariacluster_node.services.replica import Replica
+from ariacluster_node.services.task_errors import TaskErrors
 from ariacluster_node.services.uploads import Documents
 from ariacluster_node.services.usage_meter import UsageMeter
 from ariacluster_node.services.worker_actions import ActionRunner
@@ -84,6 +86,7 @@ class Worker:
         self._checks = checks
         self._handoffs = handoffs
         self._staging = StagingIndex(folders, _now)
+        self._errors = TaskErrors(replica, fails=replica.is_assigned_here)
         self._runner = ActionRunner(
             replica,
             self._aria2,
@@ -92,10 +95,13 @@ class Worker:
             health=self._health,
             checks=checks,
             handoffs=handoffs,
+            errors=self._errors,
         )
         self._secrets = secrets
         self._usage = usage
         self._cap_problem = ""
+        self._round_problem = ""
+        """The unexpected error that ended the last round, if it belongs to no task."""
         self._valid_specs: dict[str, TaskSpec] = {}
         """Specs of this node's tasks that passed validation."""
         self._completion_rate = CompletionRate()
@@ -149,7 +155,7 @@ class Worker:
     @property
     def evacuate(self) -> bool:
         """Whether this node's running downloads should move to other nodes."""
-        return self._condition.evacuate or bool(self._cap_problem)
+        return self._condition.evacuate or bool(self._cap_problem or self._round_problem)
 
     @property
     def completion_rate(self) -> float:
@@ -174,12 +180,16 @@ class Worker:
                 began = _now()
                 try:
                     await self._round()
-                    deferred = ""
+                    deferred = self._round_problem = ""
                 except AriaClusterError as error:
                     # A disk may be missing for hours: warn once.
                     report = log.debug if error.detail == deferred else log.warning
                     report("worker round failed", reason=error.detail)
-                    deferred = error.detail
+                    deferred, self._round_problem = error.detail, ""
+                except Exception as error:
+                    self._round_problem = explain(error)
+                    self._set_problem(self._round_problem)  # other nodes take the tasks until a round succeeds
+                    raise
                 # The busier the machine, the more events share a round and its log entry.
                 pause = min(_now() - began, MAX_PAUSE_S)
 
@@ -207,18 +217,18 @@ class Worker:
         commands += self._crash_commands(rows) + self._runner.validator_commands(rows)
         plan = self._plan(rows)
         for add in (action for action in plan if isinstance(action, AddDownload)):
-            self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
-        async with asyncio.TaskGroup() as group:
-            runs = [group.create_task(self._runner.carry_out(batch)) for batch in reconcile.batch_by_kind(plan)]
-        commands += [command for work in runs for command in work.result()[0]]
-        if commands:
-            await self._propose(commands)
+            with self._errors.guard(add.task.id):
+                self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
+        reports, deferred = await self._runner.carry_out(plan)
+        if (commands := commands + reports) and await self._propose(commands):
             self._wake()
+        await self._errors.report()
         stopped = (table.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
-        await self._staging.measure_spares([task.id for task in stopped if task and me in task.spare_nodes])
+        spares = [task.id for task in stopped if task and me in task.spare_nodes]
+        await self._staging.measure_spares(spares, self._errors.guard)
         await self._withdraw(misplaced)
         await self._make_room(rows)
-        if deferred := next((error for work in runs if (error := work.result()[1])), None):
+        if deferred:
             raise deferred
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
@@ -232,8 +242,10 @@ class Worker:
         ):
             self._wake()
 
-    async def _propose(self, commands: list[Command]) -> None:
-        for command, outcome in zip(commands, await self._replica.propose(commands), strict=True):
+    async def _propose(self, commands: list[Command]) -> bool:
+        """Return whether any of the commands has reached the log."""
+        outcomes = await self._errors.propose(commands)
+        for command, outcome in outcomes:
             if isinstance(outcome, Refusal):
                 log.info("command rejected", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]
                 if isinstance(command, CompleteEarlier):
@@ -241,21 +253,25 @@ class Worker:
             elif isinstance(command, Complete):
                 self._completion_rate = self._completion_rate.updated(1, _now())
                 self.on_completed()
+        return bool(outcomes)
 
     # -- actual state -------------------------------------------------------------------------------------------
 
     async def _poll(self) -> None:
-        before, writable = self.problem, self._health.writable
+        writable = self._health.writable
         fault = await self._aria2.poll()
         if not fault:
             self._usage.observe(self._aria2.downloads)
         self._cap_problem = self._usage.cap_problem()
         failed = any(map(_failed_by_node, self._aria2.downloads.values()))
         condition = await self._health.check(fault, self._replica.table.settings, force=failed)
-        self.problem = condition.problem or self._cap_problem
         if self._health.writable and not writable:
             self._staging.invalidate()
-        if self.problem != before:
+        self._set_problem(condition.problem or self._cap_problem or self._round_problem)
+
+    def _set_problem(self, problem: str) -> None:
+        if problem != self.problem:
+            self.problem = problem
             if self.problem:
                 log.warning("node stopped accepting tasks", reason=to_text(self.problem))
             else:
@@ -289,6 +305,9 @@ class Worker:
                 except InvalidInput as error:
                     log.warning("task refused", task=task.id, field=error.field, reason=error.detail)
                     refused.append(worker_reports.attempt_failed(task, worker_reports.BAD_OPTION, error.message))
+                    continue
+                except Exception as error:
+                    self._errors.record(task.id, "validate", error)
                     continue
             self._valid_specs[task.id] = task.spec
             rows.append(task)
@@ -356,6 +375,7 @@ class Worker:
         )
         if faulty:
             held = {task.id for task in rows}
+        deletions = self._replica.table.deletions_on(self._replica.node_id) if self._replica.ready else ()
         planned = reconcile.plan(
             self._replica.node_id,
             rows,
@@ -366,9 +386,10 @@ class Worker:
             self._handoffs.states(),
             held=held,
             probes={a.probe for absences in self._replica.table.absences.values() for a in absences.values()},
-            deletions=self._replica.table.deletions_on(self._replica.node_id) if self._replica.ready else (),
+            deletions=(task_id for task_id in deletions if not self._errors.is_paused(task_id, DeleteFiles.__name__)),
             full=not self._health.writable or bool(self._cap_problem),
             seed=not self._cap_problem,
+            guard=self._errors.guard,
         )
         if faulty:
             planned = [kept for action in planned if (kept := self._filter_faulty(action)) is not None]

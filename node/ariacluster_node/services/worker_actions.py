@@ -8,7 +8,7 @@ import structlog
 
 from ariacluster.domain import aria2_errors, error_pages
 from ariacluster.domain.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable, UnknownOutcome
 from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.reconcile import (
     Action,
@@ -24,6 +24,8 @@ from ariacluster.domain.reconcile import (
     StagingFolder,
     StartTransfer,
     StopTransfer,
+    batch_by_kind,
+    task_of,
 )
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_document, is_one_file
@@ -34,6 +36,7 @@ from ariacluster_node.services.actual_state import Aria2State, HealthMonitor, Pr
 from ariacluster_node.services.handoff import HandoffTarget
 from ariacluster_node.services.origin_checks import BackgroundChecks, CheckKind, expired, file_changed, is_up_to_date
 from ariacluster_node.services.replica import Replica
+from ariacluster_node.services.task_errors import MAX_PAUSE_S, TaskErrors
 from ariacluster_node.services.worker_completion import Completion
 from ariacluster_node.services.worker_reports import (
     BAD_OPTION,
@@ -58,7 +61,8 @@ file, or it returns a page in its place."""
 
 
 class ActionRunner:
-    """Carries out the actions of the worker's plan. Remembers only which downloads were resumed."""
+    """Carries out the actions of the worker's plan. Remembers only which downloads were resumed, and which batches
+    have failed."""
 
     def __init__(
         self,
@@ -70,7 +74,9 @@ class ActionRunner:
         health: HealthMonitor,
         checks: BackgroundChecks,
         handoffs: HandoffTarget,
+        errors: TaskErrors,
     ) -> None:
+        self._errors = errors
         self._replica = replica
         self._aria2 = aria2
         self._folders = folders
@@ -80,6 +86,9 @@ class ActionRunner:
         self._handoffs = handoffs
         self._resumed: dict[str, str | None] = {}
         """The name of the partial file by task; None for torrents and Metalinks."""
+        self._suspects: dict[str, float] = {}
+        """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
+        handoffs.on_error = lambda task_id, error: errors.record(task_id, StartTransfer.__name__, error)
         self._completion = Completion(replica, aria2, folders, staging, health=health, checks=checks)
         self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
             AddDownload: self._add_downloads,
@@ -101,23 +110,55 @@ class ActionRunner:
         self._resumed = {task_id: name for task_id, name in self._resumed.items() if task_id in kept}
         self._completion.forget_deleted()
 
-    async def carry_out(self, chains: Sequence[Sequence[Action]]) -> tuple[list[Command], AriaClusterError | None]:
-        """Carry out chains of actions, all with the same sequence of kinds, step by step. Return the commands for the
-        table, and the first error; an error ends its own chain only."""
-        commands: list[Command] = []
-        first_error: AriaClusterError | None = None
-        while chains and chains[0]:
-            step = [chain[0] for chain in chains]
-            outcomes = await self._handlers[type(step[0])](step)
-            remaining = []
-            for chain, outcome in zip(chains, outcomes, strict=True):
-                if isinstance(outcome, AriaClusterError):
-                    first_error = first_error or outcome
-                else:
-                    commands += outcome
-                    remaining.append(chain[1:])
-            chains = remaining
-        return commands, first_error
+    async def carry_out(self, plan: Sequence[Action]) -> tuple[list[Command], AriaClusterError | None]:
+        """Carry out the actions in batches. Return the commands for the table, and the first error that concerns the node
+        or the cluster. An error ends only the actions of its own task."""
+        now = asyncio.get_running_loop().time()
+        self._suspects = {task_id: until for task_id, until in self._suspects.items() if until > now}
+        async with asyncio.TaskGroup() as group:
+            runs = [group.create_task(self._run_chains(batch)) for batch in batch_by_kind(plan, alone=self._suspects)]
+        outcomes = [outcome for run in runs for outcome in run.result()]
+        commands = [command for outcome in outcomes if isinstance(outcome, list) for command in outcome]
+        return commands, next((outcome for outcome in outcomes if isinstance(outcome, AriaClusterError)), None)
+
+    async def _run_chains(self, chains: Sequence[Sequence[Action]]) -> list[Outcome]:
+        """Carry out chains of actions, all with the same sequence of kinds, step by step."""
+        results: list[Outcome] = []
+        while chains := [chain for chain in chains if chain and not self._is_paused(chain[0])]:
+            outcomes = await self._run_step([chain[0] for chain in chains])
+            results += outcomes
+            chains = [chain[1:] for chain, outcome in zip(chains, outcomes, strict=False) if isinstance(outcome, list)]
+        return results
+
+    def _is_paused(self, action: Action) -> bool:
+        return self._errors.is_paused(task_of(action), type(action).__name__)
+
+    async def _run_step(self, step: Sequence[Action]) -> list[Outcome]:
+        """Return the outcomes of actions of one kind; none after an unexpected error."""
+        kind, task_ids = type(step[0]), [task_of(action) for action in step]
+        try:
+            outcomes = await self._handlers[kind](step)
+        except (Unavailable, UnknownOutcome) as error:
+            return [error for _ in step]
+        except Exception as error:
+            # Some of the work may be done, so the next plan decides what to repeat.
+            self._staging.invalidate()
+            self._suspects.update(dict.fromkeys(task_ids, asyncio.get_running_loop().time() + 2 * MAX_PAUSE_S))
+            if len(step) == 1:
+                self._errors.record(task_ids[0], kind.__name__, error)
+            else:
+                log.exception("batch failed", work=kind.__name__, tasks=len(step))
+            return []
+        for task_id, outcome in zip(task_ids, outcomes, strict=True):
+            if isinstance(outcome, AriaClusterError) and self._is_of_task(outcome, kind):
+                self._errors.record(task_id, kind.__name__, outcome)
+        return outcomes
+
+    def _is_of_task(self, error: AriaClusterError, kind: type) -> bool:
+        """Return whether the task has caused the error. Work that waits for aria2, the disk or a leader is not paused."""
+        if kind is DeleteFiles:
+            return self._health.writable
+        return not isinstance(error, Unavailable | UnknownOutcome)
 
     # -- start --------------------------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_started": ("arrow-down", "accent"),
     "task_completed": ("check", "ok"),
     "task_attempt_failed": ("rotate-ccw", "warn"),
+    "task_error": ("zap", "error"),
     "task_failed": ("x", "error"),
     "task_lost": ("unplug", "warn"),
     "task_released": ("undo-2", "plain"),
@@ -48,7 +49,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
-    "failed": ("task_failed", "task_attempt_failed", "task_lost"),
+    "failed": ("task_failed", "task_attempt_failed", "task_error", "task_lost"),
     "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith("task_")),
     "nodes": tuple(kind for kind in EVENT_ICONS if kind.startswith("node_")),
     "leader": tuple(kind for kind in EVENT_ICONS if kind.startswith(("leader_", "majority_", "cluster_"))),

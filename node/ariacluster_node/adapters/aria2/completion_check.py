@@ -4,15 +4,20 @@ It also reports that for broken torrents and Metalinks, and for a document whose
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
+import structlog
+
 from ariacluster.domain.aria2_options import SELECT_FILE
-from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
+from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.messages import message
 from ariacluster_node.adapters.aria2 import workarounds
 from ariacluster_node.adapters.aria2.download_options import Aria2Job
 from ariacluster_node.adapters.aria2.linked_documents import saved_metalink, torrent_behind_url
+
+log = structlog.get_logger()
 
 IO_ERROR, BAD_METALINK, BAD_TORRENT, BAD_OPTION = 17, 20, 25, 28
 """aria2's error codes."""
@@ -27,7 +32,14 @@ class Fault(NamedTuple):
 
 def check_all(jobs: Sequence[Aria2Job]) -> list[Fault | Aria2Job | None]:
     """Return for each job its fault, the job that continues it, or None if it is really complete. Blocking."""
-    return [_check(job) for job in jobs]
+    results: list[Fault | Aria2Job | None] = []
+    for job in jobs:
+        try:
+            results.append(_check(job))
+        except Exception as error:
+            log.exception("download not checked", task=job.gid)
+            results.append(Fault(IO_ERROR, explain(error)))
+    return results
 
 
 def _check(job: Aria2Job) -> Fault | Aria2Job | None:
@@ -44,10 +56,19 @@ def _check(job: Aria2Job) -> Fault | Aria2Job | None:
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
     # The control file of a torrent stays when there was nothing to select.
-    if any(not (wanted and name.endswith(".aria2")) for _, _, names in os.walk(job.folder) for name in names):
+    if any(not (wanted and name.endswith(".aria2")) for name in _file_names(job.folder)):
         return None
     if wanted:
         return Fault(BAD_OPTION, message("failure.no_such_file", option=SELECT_FILE, number=wanted))
     if job.document and job.document.kind == "torrent":
         return Fault(BAD_TORRENT, "failure.empty_torrent")
     return workarounds.for_metalink_itself(job) or Fault(BAD_METALINK, "failure.empty_metalink")
+
+
+def _file_names(folder: Path) -> Iterator[str]:
+    """Yield the names of all files below the folder. `os.walk` alone would recurse, and a torrent may nest any number."""
+    left = [os.fspath(folder)]
+    while left:
+        top, folders, names = next(os.walk(left.pop()), ("", [], []))
+        left += (os.path.join(top, name) for name in folders if not os.path.islink(os.path.join(top, name)))
+        yield from names

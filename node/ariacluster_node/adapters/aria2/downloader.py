@@ -4,21 +4,22 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import structlog
 
 from ariacluster.domain.aria2_errors import FILE_SYSTEM_LIMIT, RANGE_MISMATCH
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
 from ariacluster.domain.reconcile import Download
 from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster_node.adapters.aria2 import parallel_connections, torrent_padding, workarounds
 from ariacluster_node.adapters.aria2.binary import Program, locate
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags, global_options
-from ariacluster_node.adapters.aria2.completion_check import BAD_TORRENT, Fault, check_all
+from ariacluster_node.adapters.aria2.completion_check import BAD_TORRENT, IO_ERROR, Fault, check_all
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, should_seed
 from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
 from ariacluster_node.adapters.aria2.linked_documents import continue_all
@@ -29,6 +30,8 @@ from ariacluster_node.adapters.aria2.status import KEYS, Entry, detail_of, entri
 from ariacluster_node.adapters.aria2.supervisor import Aria2Supervisor, SupervisorTimings
 from ariacluster_node.ports.downloader import Aria2Limits, Aria2Totals, Detail, Job
 from ariacluster_node.ports.system import Clock
+
+log = structlog.get_logger()
 
 _MANY = 1_000_000
 """A count that makes aria2 list all downloads."""
@@ -78,6 +81,8 @@ class Aria2Downloader:
         self._responses = ResponseLog()
         self._limits: Aria2Limits | None = None
         self._jobs: dict[str, Aria2Job] = {}
+        self._broken: dict[str, Download] = {}
+        """Downloads that count as failed because reading their state has raised an error."""
         self._verified: set[str] = set()
         self._known_gids: set[str] = set()
         """GIDs that this aria2c may have; there is no need to look for others."""
@@ -180,6 +185,7 @@ class Aria2Downloader:
                     self._responses.forget(job.folder, job.urls or job.metalink_mirrors)
                 self._egress.forget(gid)
                 self._verified.discard(gid)
+                self._broken.pop(gid, None)
         return [(fault or _removal_timed_out(gid)) if gid in left else None for gid in gids]
 
     async def _remove_stopped(self, gids: Sequence[str]) -> set[str]:
@@ -229,16 +235,33 @@ class Aria2Downloader:
             for gid, (entry, *others) in found.items()
             if not others and not entry.followed_by and entry.gid == gid and entry.status in _ENDED
         }
-        downloads = {root: self._folded(root, family) for root, family in found.items()}
+        downloads = {}
+        for root, family in found.items():
+            with self._guard(root):
+                downloads[root] = self._folded(root, family)
         await self._add_connections(downloads.values())
-        return await self._checked(downloads)
+        self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
+        return await self._checked(downloads | self._broken)
+
+    @contextlib.contextmanager
+    def _guard(self, gid: str) -> Iterator[None]:
+        """Report the download as failed from now on if the block raises an unexpected error."""
+        try:
+            yield
+        except Unavailable:
+            raise
+        except Exception as error:
+            if gid not in self._broken:
+                log.exception("download not understood", task=gid)
+            self._broken[gid] = Download(gid=gid, status="error", error_code=IO_ERROR, error_message=explain(error))
 
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            if (job := self._jobs.get(download.gid)) and parallel_connections.should_split(job, download):
-                self._jobs[job.gid] = msgspec.structs.replace(job, is_split=True)
-                calls.append(parallel_connections.split_call(job))
+            with self._guard(download.gid):
+                if (job := self._jobs.get(download.gid)) and parallel_connections.should_split(job, download):
+                    self._jobs[job.gid] = msgspec.structs.replace(job, is_split=True)
+                    calls.append(parallel_connections.split_call(job))
         if calls:
             await self._supervisor.rpc.multicall(calls)
 
@@ -299,27 +322,28 @@ class Aria2Downloader:
         for gid, family in found.items():
             if (job := self._jobs.get(gid)) is None or gid in self._verified:
                 continue
-            response, refusal = self._response_of(job, family), self._egress.refusals.get(gid)
-            has_failed = any(entry.status == "error" for entry in family)
-            if job.document and workarounds.needs_cookies(job, fold(gid, family), self._responses):
-                jobs[gid] = msgspec.structs.replace(job, hide_cookies=False)
-                continue
-            # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
-            if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
-                continue
-            if has_failed and (better := workarounds.behind_mirrors(job, self._responses, refusal)):
-                if all(entry.status in _ENDED for entry in family):
-                    jobs[gid] = better
-                else:  # wait for the redirects of the other files, so that one restart is enough
-                    found[gid] = [
-                        Entry(gid=one.gid, status="waiting") if one.status == "error" else one for one in family
-                    ]
-            elif better := workarounds.corrected(
-                job, fold(gid, family), response, refusal, has_children=len(family) > 1
-            ):
-                jobs[gid] = workarounds.behind_web_seed(better, self._responses, refusal)
-                if response and family[0].status == "complete":
-                    await self._delete_wrong_file(job)
+            with self._guard(gid):
+                response, refusal = self._response_of(job, family), self._egress.refusals.get(gid)
+                has_failed = any(entry.status == "error" for entry in family)
+                if job.document and workarounds.needs_cookies(job, fold(gid, family), self._responses):
+                    jobs[gid] = msgspec.structs.replace(job, hide_cookies=False)
+                    continue
+                # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
+                if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
+                    continue
+                if has_failed and (better := workarounds.behind_mirrors(job, self._responses, refusal)):
+                    if all(entry.status in _ENDED for entry in family):
+                        jobs[gid] = better
+                    else:  # wait for the redirects of the other files, so that one restart is enough
+                        found[gid] = [
+                            Entry(gid=one.gid, status="waiting") if one.status == "error" else one for one in family
+                        ]
+                elif better := workarounds.corrected(
+                    job, fold(gid, family), response, refusal, has_children=len(family) > 1
+                ):
+                    jobs[gid] = workarounds.behind_web_seed(better, self._responses, refusal)
+                    if response and family[0].status == "complete":
+                        await self._delete_wrong_file(job)
         if not jobs:
             return found
         refusals = dict(zip(jobs, await self._start_all(list(jobs.values())), strict=True))

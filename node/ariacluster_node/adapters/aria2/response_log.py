@@ -32,10 +32,12 @@ REFUSED_STATUS = 599
 
 _TEXT_HEADERS = ("ETag", "Last-Modified", "Date", "Retry-After")
 _MESSAGE = re.compile(rb"CUID#(\d+) - (Requesting:|Response received:|Redirecting to )(.*)")
-_CONTROL_FILE = re.compile(rb"The segment file (.+)/[^/]+\.aria2 (?:does not exist|exists)\.")
+_CONTROL_FILE = re.compile(rb"(?>.*?The segment file )(.+)/[^/]+\.aria2 (?:does not exist|exists)\.")
 _MISREAD = re.compile(r"magnet:|[A-Z][A-Za-z]+://|https?://[^/?#]*[^\0-\x7f]")
 """Targets of redirects that aria2 can't follow: magnet links, schemes in capitals, international host names."""
-_REFUSED_FILE = re.compile(rb"errorCode=1[5-8] Failed to [a-z ]+ (/.+), cause: (?:File too large|Invalid argument)$")
+_REFUSED_FILE = re.compile(
+    rb"(?>.*?errorCode=1[5-8] Failed to [a-z ]+ (?=/))(.+), cause: (?:File too large|Invalid argument)$"
+)
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -147,9 +149,9 @@ class ResponseLog:
                     self._read_redirect(found[3].decode(errors="replace"))
                 else:
                     self._headers = []
-            elif b"errNum=" in line and (found := _REFUSED_FILE.search(line)):
+            elif b"errNum=" in line and (found := _REFUSED_FILE.match(line)):
                 self._refused_paths.add(Path(os.fsdecode(found[1])))
-            elif self._latest and b"The segment file" in line and (found := _CONTROL_FILE.search(line)):
+            elif self._latest and b"The segment file" in line and (found := _CONTROL_FILE.match(line)):
                 if (folder := os.fsdecode(found[1])) not in self._found:
                     _remember(self._found, folder, self._latest)
                 self._latest = None

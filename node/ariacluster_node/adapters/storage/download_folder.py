@@ -16,13 +16,9 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.file_names import STAGING
 from ariacluster.messages import message
-from ariacluster_node.adapters.storage.safe_paths import (
-    DATA,
-    STAGING,
-    real_folder,
-    write_durably,
-)
+from ariacluster_node.adapters.storage.safe_paths import DATA, real_folder, write_durably
 
 log = structlog.get_logger()
 

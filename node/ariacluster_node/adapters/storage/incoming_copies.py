@@ -11,8 +11,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, TypeVar
 
+from ariacluster.domain.file_names import split_path
 from ariacluster_node.adapters.storage.published_files import LocalFile
-from ariacluster_node.adapters.storage.safe_paths import open_regular, parts_below, real_folder, remove
+from ariacluster_node.adapters.storage.safe_paths import open_regular, real_folder, remove
 
 T = TypeVar("T")
 
@@ -45,7 +46,7 @@ class IncomingFolder:
     async def finish(self, names: Mapping[int, str]) -> None:
         def work() -> None:
             for index, name in names.items():
-                target = self._data.joinpath(*parts_below(name))
+                target = self._data.joinpath(*split_path(name))
                 target.parent.mkdir(parents=True, exist_ok=True)
                 (self._folder / str(index)).rename(target)
             remove(self._folder)

@@ -12,8 +12,9 @@ from pathlib import Path
 import structlog
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.file_names import split_path
 from ariacluster.domain.partial import Partial, PartialFile
-from ariacluster_node.adapters.storage.safe_paths import list_tree, parts_below, real_folder, sync_path
+from ariacluster_node.adapters.storage.safe_paths import list_tree, real_folder, sync_path
 
 SUFFIX = ".aria2"
 """The control file of X is X.aria2 beside it; X may be the folder of a torrent."""
@@ -176,7 +177,7 @@ def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
 def below(data: Path, path: str) -> Path:
     """Return `path` below `data`. Raises `Unavailable` if it is missing or leads through a symlink."""
     try:
-        parts = parts_below(path)
+        parts = split_path(path)
     except InvalidInput as error:
         raise Unavailable(error.detail) from None
     here = data
@@ -212,7 +213,7 @@ def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> 
     """Return why another node could not resume this download, or an empty string."""
     try:
         for name in (path, *files):
-            parts_below(name)
+            split_path(name)
         sizes = [(data / name).lstat().st_size for name in files]
         if not any(sizes):
             return "it has no data yet"
@@ -372,7 +373,7 @@ def check(partial: Partial) -> None:
     paths: set[str] = set()
     above: set[str] = set()
     for file in partial.files:
-        parts = parts_below(file.path)
+        parts = split_path(file.path)
         if file.path in paths:
             raise _invalid(f"{file.path!r} is there twice")
         paths.add(file.path)
@@ -413,7 +414,7 @@ def _invalid(why: str) -> InvalidInput:
 
 def _folders(data: Path, path: str) -> list[Path]:
     """Return the folders from `data` down to the parent of `path`."""
-    parts = parts_below(path)[:-1]
+    parts = split_path(path)[:-1]
     return [data.joinpath(*parts[:n]) for n in range(len(parts) + 1)]
 
 

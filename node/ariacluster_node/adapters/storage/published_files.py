@@ -18,17 +18,10 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from ariacluster.domain.errors import NotFound, Unavailable
-from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.file_names import STAGING, portable_paths
 from ariacluster.domain.task import FileEntry
 from ariacluster.messages import message
-from ariacluster_node.adapters.storage.safe_paths import (
-    DATA,
-    STAGING,
-    is_unchanged,
-    open_parent,
-    open_regular,
-    sync_path,
-)
+from ariacluster_node.adapters.storage.safe_paths import DATA, is_unchanged, open_parent, open_regular, sync_path
 from ariacluster_node.ports.storage import FileToZip, PublishedFile
 
 T = TypeVar("T")

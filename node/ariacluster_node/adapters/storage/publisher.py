@@ -13,6 +13,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.reconcile import Receipt, StagingFolder
 from ariacluster.messages import message
 from ariacluster_node.adapters.storage import renames
@@ -21,15 +22,7 @@ from ariacluster_node.adapters.storage.download_folder import DownloadFolder, ex
 from ariacluster_node.adapters.storage.partials import SUFFIX
 from ariacluster_node.adapters.storage.published_files import FileList
 from ariacluster_node.adapters.storage.receipts import ReceiptBatches
-from ariacluster_node.adapters.storage.safe_paths import (
-    DATA,
-    STAGING,
-    list_tree,
-    real_folder,
-    remove,
-    sync_path,
-    write_durably,
-)
+from ariacluster_node.adapters.storage.safe_paths import DATA, list_tree, real_folder, remove, sync_path, write_durably
 from ariacluster_node.ports.storage import PublishRequest
 
 log = structlog.get_logger()
@@ -177,10 +170,10 @@ class Publisher:
                 for folder in renames.moved_into(self._root, publication):
                     sync_path(folder)
                 log.info("publication finished", task=task_id)
-        except (OSError, ValueError, Unavailable) as error:
+        except Exception as error:  # one folder must not stop the scan of all
             if task_id not in self._warned:  # log once; this runs repeatedly
                 self._warned.add(task_id)
-                log.warning("receipt unreadable", task=task_id, error=str(error))
+                log.warning("receipt unreadable", task=task_id, error=str(error), exc_info=error)
             return None
         self._warned.discard(task_id)
         return publication.receipt if publication else None

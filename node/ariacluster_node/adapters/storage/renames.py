@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.file_names import numbered
+from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.file_names import STAGING, fit, numbered, split_path
 from ariacluster.domain.reconcile import Receipt
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster_node.adapters.storage.cross_device import is_same_tree
@@ -114,7 +114,7 @@ def prepare(
     promised.update(os.path.join(folder, move.target) for move in moves)
     at = "/".join(parts_of(work.dir))
     files = [
-        (FileEntry(path="/".join(filter(None, (at, move.target, below))), length=known.st_size), known.st_mtime_ns)
+        (_entry("/".join(filter(None, (at, move.target, below))), known.st_size), known.st_mtime_ns)
         for move in moves
         for below, known in stats[move.source]
     ]
@@ -222,12 +222,23 @@ def remove_if_empty(folder: Path, data: Path) -> bool:
     return True
 
 
+def _entry(path: str, length: int) -> FileEntry:
+    """Raises `Unavailable` if the file could not be read or deleted under this path."""
+    try:
+        split_path(path)
+    except InvalidInput as error:
+        raise Unavailable(error.message) from None
+    return FileEntry(path=path, length=length)
+
+
 def _free_name(folder: str, name: str, promised: Collection[str] = ()) -> str:
     candidates: Iterator[str] = itertools.chain((name,), (numbered(name, n) for n in itertools.count(1)))
     return next(
         candidate
         for candidate in candidates
-        if (path := os.path.join(folder, candidate)) not in promised and not os.path.lexists(path)
+        if candidate != STAGING  # in any folder: a copy gets the path without the task's `dir`
+        and (path := os.path.join(folder, candidate)) not in promised
+        and not os.path.lexists(path)
     )
 
 
@@ -237,9 +248,7 @@ def _renamed(publication: Publication, index: int, move: Move) -> Publication:
 
     def rename(files: tuple[FileEntry, ...]) -> tuple[FileEntry, ...]:
         return tuple(
-            FileEntry(path=new + f.path[len(old) :], length=f.length)
-            if f.path == old or f.path.startswith(f"{old}/")
-            else f
+            _entry(new + f.path[len(old) :], f.length) if f.path == old or f.path.startswith(f"{old}/") else f
             for f in files
         )
 
@@ -369,8 +378,7 @@ def _rename_non_utf8(found: list[os.DirEntry[str]]) -> int:
             entry.name.encode()
         except UnicodeEncodeError:
             folder = os.path.dirname(entry.path)
-            os.rename(
-                entry.path, os.path.join(folder, _free_name(folder, os.fsencode(entry.name).decode(errors="replace")))
-            )
+            name = fit(os.fsencode(entry.name).decode(errors="replace"))
+            os.rename(entry.path, os.path.join(folder, _free_name(folder, name)))
             renamed += 1
     return renamed

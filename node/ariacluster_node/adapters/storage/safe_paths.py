@@ -6,18 +6,13 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
-from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
-from ariacluster.domain.file_names import MAX_NAME_BYTES
+from ariacluster.domain.errors import NotFound, Unavailable
+from ariacluster.domain.file_names import STAGING, split_path
 from ariacluster.messages import message
-
-STAGING = ".ariacluster"
-"""The folder below the download folder that belongs to the cluster; on the same disk, so that publishing is a rename."""
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
 
-
-_MAX_DEPTH = 64
 
 _COARSE_NS = 2_000_000_000
 """FAT keeps times in steps of two seconds."""
@@ -37,20 +32,6 @@ def parts_of(dir: str) -> tuple[str, ...]:
     if pure.parts[:1] == (STAGING,):
         raise Unavailable(message("storage.folder_reserved", folder=repr(dir)))
     return pure.parts
-
-
-def parts_below(path: str) -> tuple[str, ...]:
-    """Split a relative path from another node. Raises `InvalidInput` if it is unsafe, reserved or not portable."""
-    parts = tuple(path.split("/"))
-    try:
-        lengths = [len(part.encode()) for part in parts]
-    except UnicodeEncodeError:
-        raise InvalidInput("storage.path_encoding", field="files") from None
-    if {"", ".", ".."} & set(parts) or "\0" in path or parts[0] == STAGING:
-        raise InvalidInput(message("storage.path_outside", path=repr(path)), field="files")
-    if max(lengths) > MAX_NAME_BYTES or len(parts) > _MAX_DEPTH:
-        raise InvalidInput(message("storage.long_path", path=repr(path[:80])), field="files")
-    return parts
 
 
 def missing_folders(root: Path, dir: str) -> list[str]:
@@ -84,7 +65,7 @@ def open_parent(root: Path, path: str) -> tuple[int, str]:
     `InvalidInput` if the path itself leads out. Links to folders inside `root` are followed; `NotFound` if one leads out or
     into the staging folder. Raises `OSError`.
     """
-    *above, name = parts_below(path)
+    *above, name = split_path(path)
     inside = root.resolve()
     folder = inside.joinpath(*above).resolve()
     if not folder.is_relative_to(inside) or folder.is_relative_to(inside / STAGING):
