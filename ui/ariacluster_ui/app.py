@@ -118,7 +118,8 @@ class WebApp:
 
         @app.get("/healthz")
         def healthz() -> Response:
-            return PlainTextResponse("ok\n")
+            # The page of a node that has failed asks the other nodes whether it can continue there.
+            return PlainTextResponse("ok\n", headers={"Cross-Origin-Resource-Policy": "cross-origin"})
 
         @app.get("/ui/state")
         async def state() -> Response:  # not in a thread: the store changes on the event loop
