@@ -54,19 +54,17 @@ async def test_packaged_aria2c_wins_over_old_or_other_one(
     assert (await locate(environ={"PATH": f"{tmp_path}/1"})).path == packaged
 
 
-async def test_old_aria2c_is_used_with_a_warning_if_there_is_no_other(
-    tmp_path: Path, programs: dict[Path, str]
-) -> None:
+async def test_old_aria2c_is_used_if_there_is_no_other(tmp_path: Path, programs: dict[Path, str]) -> None:
     old = install(tmp_path / "1", programs, "aria2 version 1.36.0")
     with capture_logs() as logs:
         found = await locate(environ={"PATH": f"{tmp_path}/1"})
     assert found.path == old
     assert "1.36.0 is old" in found.lacks
-    assert [line["path"] for line in logs if line["log_level"] == "warning"] == [str(old)]
+    assert not logs, "only the doctor reports it"
 
 
 @pytest.mark.parametrize(("openssl", "outdated"), [("3.2.0", True), ("3.5.4", False), ("4.0.1", False)])
-async def test_packaged_aria2c_with_outdated_openssl_causes_a_warning(
+async def test_packaged_aria2c_with_outdated_openssl_says_so(
     tmp_path: Path, programs: dict[Path, str], monkeypatch: pytest.MonkeyPatch, openssl: str, outdated: bool
 ) -> None:
     text = f"aria2 version 1.37.0\nLibraries: zlib/1.3.0 OpenSSL/{openssl} c-ares/1.22.1"

@@ -20,7 +20,7 @@ from ariacluster.domain.settings import MIN_FREE
 from ariacluster.messages import to_text
 from ariacluster.units import format_size
 from ariacluster_node import listening_sockets
-from ariacluster_node.adapters.aria2.binary import ADVICE, locate
+from ariacluster_node.adapters.aria2.binary import locate
 from ariacluster_node.adapters.storage.download_folder import SAVED_FILE, Marker
 from ariacluster_node.adapters.storage.node_state import NodeState
 from ariacluster_node.config import Settings
@@ -32,6 +32,11 @@ _VERSION_TIMEOUT_S = 3.0
 
 REQUIRED_FEATURES = {"HTTPS": "https downloads", "BitTorrent": "torrents and magnet links", "Metalink": "metalinks"}
 """Features as `aria2c --version` names them, and the downloads that need them."""
+
+INSTALL_ARIA2 = (
+    "Install another build of aria2 1.37: `apt install aria2` on Debian 13 or Ubuntu 24.04, otherwise `conda install -c "
+    "conda-forge aria2`. If it is not on the node's PATH, name it with --aria2c."
+)
 
 
 class Aria2(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +82,7 @@ def evaluate_aria2(aria2: Aria2) -> list[Finding]:
             )
         ]
     if aria2.version_problem:
-        return [warning(ARIA2, f"{aria2.path}: {aria2.version_problem}", ADVICE)]
+        return [warning(ARIA2, f"{aria2.path}: {aria2.version_problem}", INSTALL_ARIA2)]
     return [ok(ARIA2, f"{program}, with {join_names(REQUIRED_FEATURES)}.")]
 
 

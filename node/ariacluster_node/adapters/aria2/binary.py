@@ -37,9 +37,6 @@ _INSTALL = (
 )
 
 
-ADVICE = "Install aria2 1.37; if the setting aria2c names another program, correct it."
-
-
 class Program(msgspec.Struct, frozen=True, kw_only=True):
     """An aria2c to run. `flags` are what this build needs. `openssl`: version that is part of the program, if one is."""
 
@@ -63,23 +60,19 @@ class UnusableProgram(Exception):
 
 
 async def locate(configured: Path | None = None, *, environ: Mapping[str, str] = os.environ) -> Program:
-    """Return the aria2c to use, and log a warning if it is outdated.
+    """Return the aria2c to use. `doctor` reports what it `lacks`.
 
     The order is: `configured`, `$ARIACLUSTER_ARIA2C`, a current version on PATH, the packaged one, an older one on
     PATH. Raises `StartFailed` if the configured one is unusable, or if there is none.
     """
     named = str(configured) if configured is not None else environ.get(VARIABLE)
-    if named:
-        try:
-            program = await _check_version(await asyncio.to_thread(Path(named).expanduser))
-        except UnusableProgram as unusable:
-            source = "the path that was given" if configured is not None else f"${VARIABLE}"
-            raise StartFailed(f"{unusable} It was named by {source}: correct or remove that.") from None
-    else:
-        program = await _find_best(environ.get("PATH", ""))
-    if program.lacks:
-        log.warning("outdated aria2", path=str(program.path), reason=program.lacks, advice=ADVICE)
-    return program
+    if not named:
+        return await _find_best(environ.get("PATH", ""))
+    try:
+        return await _check_version(await asyncio.to_thread(Path(named).expanduser))
+    except UnusableProgram as unusable:
+        source = "the path that was given" if configured is not None else f"${VARIABLE}"
+        raise StartFailed(f"{unusable} It was named by {source}: correct or remove that.") from None
 
 
 async def _find_best(search: str) -> Program:
