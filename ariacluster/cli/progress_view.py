@@ -1,6 +1,7 @@
 """Progress of tasks: moving bars on a terminal, one line per change in a pipe, JSON for scripts."""
 
 import asyncio
+import os
 import shutil
 import sys
 import time
@@ -32,6 +33,9 @@ FINISHED_NAME, FINISHED_NODE = 60, 20
 
 MAX_IDS = 3
 """Number of task ids that the final message repeats."""
+
+TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
+"""Environment variable that `scripts/run` sets if the node stops together with this command."""
 
 ORDER = {"downloading": 0, "queued": 1, "paused": 2, "pending": 3}
 
@@ -318,7 +322,8 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch) -> in
         is_off_path = sys.argv[0].endswith("/ariacluster") and not shutil.which("ariacluster")
         program = sys.argv[0] if is_off_path else "ariacluster"
         again = " ".join([program, "task watch", *(ids if len(ids) <= MAX_IDS else [])])
-        output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
+        if TEMPORARY_NODE not in os.environ:
+            output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
     if output.kind == "json":
         output.document(list(watch.tasks.values()))

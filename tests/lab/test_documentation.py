@@ -21,7 +21,7 @@ from .terminal import Terminal, open_terminal
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.needed]
 
-SERVERS = ("deb.debian.org", "example.org", "example.com", "a.example", "b.example")
+SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example")
 CONTENT = bytes(range(256)) * 4096
 REFERENCE_PAGES = [
     f"docs/{name}.md" for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits")
@@ -159,14 +159,15 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
             listener.bind(("0.0.0.0", port))
             listener.listen()
         terminal = await home.terminal(home.pi)
-        file = home.pi.facts.files / "Downloads/aria-cluster/mini.iso"
-        for _ in range(2):  # the second run finds the existing download
-            assert f"pi:{file}" in await terminal.run(download)
+        file = home.pi.facts.files / "Downloads/aria-cluster/LICENSE-2.0.txt"
+        output = await terminal.run(download)
+        assert all(text in output for text in ("Starting a node …", "✓ LICENSE-2.0.txt", f"  pi:{file}"))
+        assert f"pi:{file}" in await terminal.run(download), "the second run finds the existing download"
         assert file.read_bytes() == CONTENT
 
         terminal.enter("scripts/run https://example.org/slow.bin --option max-download-limit=1K")
         await terminal.shows("slow.bin")
-        assert "The node stops" in await terminal.interrupt()
+        assert "The node has stopped" in await terminal.interrupt()
         await terminal.run("pgrep 'aria2c|ariacluster'", 1)
         assert not list((home.pi.facts.files / "tmp").iterdir())
 
@@ -176,7 +177,7 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         await asyncio.gather(home.start_node(home.nas), home.start_node(home.workstation))
         for command in commands:
             await run_example(terminal, command)
-        assert "mini.iso" in terminal.output and "film.mp4" in terminal.output
+        assert "LICENSE-2.0.txt" in terminal.output and "film.mp4" in terminal.output
         assert "Aria Cluster" in await terminal.run("curl -fsSL -H 'Accept: text/html' http://nas:8000/")
         assert len(await home.nas.get("/nodes")) == 3
         await node.interrupt()

@@ -97,7 +97,7 @@ async def test_add_watch_prints_changes_in_a_pipe(fake: FakeNode) -> None:
     ran = await ariacluster("add", "http://o/a.iso", "--watch", url=fake.url)
     assert (ran.code, ran.err) == (0, "")
     assert "\x1b" not in ran.out
-    words = [line.split()[:4] for line in ran.out.splitlines()[1:]]
+    words = [line.split()[:4] for line in ran.out.splitlines()]
     task_id = next(iter(fake.tasks))
     assert words == [
         [task_id, "○", "pending", "a.iso"],

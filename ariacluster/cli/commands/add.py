@@ -157,11 +157,10 @@ async def add(
 
 async def _submit(invocation: Invocation, requests: list[TaskRequest], watch: bool) -> int:
     output = invocation.output
-    quiet = watch and (output.live or not output.for_people)
     async with invocation.client() as client:
         return_tasks = watch or output.kind == "json"
         added = await submit(
-            client, requests, output, return_tasks=return_tasks, verbose=not quiet, accept_duplicates=watch
+            client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
         if watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks) or added.code

@@ -1,0 +1,178 @@
+"""The program behind `scripts/run`: start a node, or download some links with a node that runs only for them."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from typing import NoReturn
+
+import typer.main
+
+from ariacluster.cli import programs
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.output import Output
+from ariacluster.cli.progress_view import TEMPORARY_NODE
+from ariacluster.cli.run import SIGNALS
+from ariacluster.client import local_nodes
+from ariacluster.client.client import NodeClient
+from ariacluster.client.local_nodes import RunningNode
+from ariacluster.domain.errors import AriaClusterError
+
+HELP = """\
+Usage: scripts/run [OPTIONS] [URL ...]
+
+  Without a URL, start a node and keep it running. With URLs, download them to this machine: a node is started for them and
+  stopped afterwards. If a node is already running and you give no options for a node, that one is used.
+
+Options:
+  Those of `.venv/bin/ariacluster up --help` go to the node, such as --dir FOLDER or --port 9000.
+  Those of `.venv/bin/ariacluster add --help` go to the downloads, such as --out NAME. So does everything after `--`.
+"""
+
+LEADER_TIMEOUT_S = 30.0
+"""Finding the cluster and electing a leader take a few seconds, unless most of its nodes are off."""
+
+POLL_INTERVAL_S = 0.05
+
+
+class Failed(Exception):
+    """Nothing more can be downloaded. The text says why."""
+
+    def __init__(self, text: str, exit_code: int) -> None:
+        super().__init__(text)
+        self.exit_code = exit_code
+
+
+def split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the arguments for the node, and those for `ariacluster add`. An option that both have goes to the node."""
+    if not any(argument.startswith("-") for argument in arguments):
+        return [], list(arguments)
+    from ariacluster_node.main import app  # importing the node takes a second
+
+    options = typer.main.get_command(app).params
+    is_flag = {name: getattr(one, "is_flag", False) for one in options for name in (*one.opts, *one.secondary_opts)}
+    for_node: list[str] = []
+    for_add: list[str] = []
+    remaining = iter(arguments)
+    for argument in remaining:
+        name, has_value, _ = argument.partition("=")
+        if argument == "--":
+            for_add.extend(remaining)
+        elif name not in is_flag:
+            for_add.append(argument)
+        elif has_value or is_flag[name] or (value := next(remaining, None)) is None:
+            for_node.append(argument)
+        else:
+            for_node += [argument, value]
+    return for_node, for_add
+
+
+async def download_once(for_node: Sequence[str], for_add: Sequence[str], output: Output) -> int:
+    """Start a node, download with it, and stop it. Return the exit code."""
+    output.note("Starting a node …")
+    with tempfile.TemporaryFile() as log:
+        # In its own session, the node doesn't get the terminal's Ctrl-C, so it outlives the progress view.
+        start = asyncio.create_subprocess_exec(
+            *_command("up", *for_node), stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+        )
+        async with _stopped_afterwards(await start) as process:
+            download = asyncio.create_task(_download_with_new_node(process.pid, for_add))
+            node_exit = asyncio.create_task(process.wait())
+            try:
+                await asyncio.wait([download, node_exit], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                download.cancel()
+                await asyncio.wait([download])
+            if not download.cancelled():
+                return download.result()
+        log.seek(0)
+        raise Failed(log.read().decode(errors="replace").rstrip(), max(ExitCode.FAILED, await node_exit))
+
+
+async def _download_with_new_node(pid: int, for_add: Sequence[str]) -> int:
+    while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
+        await asyncio.sleep(POLL_INTERVAL_S)
+    await wait_for_leader(found[0])
+    add = await asyncio.create_subprocess_exec(*_add(found[0], for_add), env=os.environ | {TEMPORARY_NODE: "1"})
+    async with _stopped_afterwards(add):
+        return await add.wait()
+
+
+@contextlib.asynccontextmanager
+async def _stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncIterator[asyncio.subprocess.Process]:
+    try:
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.terminate()
+        await process.wait()
+
+
+async def wait_for_leader(node: RunningNode) -> None:
+    """Wait until the node is a member of a cluster that has a leader. Raise `Failed` after `LEADER_TIMEOUT_S`."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(LEADER_TIMEOUT_S), NodeClient(node.url) as client:
+            while True:
+                with contextlib.suppress(AriaClusterError):
+                    if (await client.status()).cluster.leader:
+                        return
+                await asyncio.sleep(POLL_INTERVAL_S)
+    raise Failed(
+        "Nothing was downloaded: the cluster has no leader. Start its other nodes and try again.", ExitCode.NO_LEADER
+    )
+
+
+def _add(node: RunningNode, for_add: Sequence[str]) -> list[str]:
+    return _command("--url", node.url, "add", "--watch", "--node", node.name, *for_add)
+
+
+def _command(*arguments: str) -> list[str]:
+    return [programs.find("ariacluster") or "ariacluster", *arguments]
+
+
+def _replace_process(command: list[str]) -> NoReturn:
+    os.execvp(command[0], command)
+
+
+async def _until_signal(for_node: Sequence[str], for_add: Sequence[str], output: Output) -> int:
+    """Run `download_once`. Only the first signal counts, so that a second Ctrl-C doesn't leave the node behind."""
+    work = asyncio.create_task(download_once(for_node, for_add, output))
+    exit_codes: list[int] = []
+
+    def stop(exit_code: int) -> None:
+        if not exit_codes:
+            work.cancel()
+        exit_codes.append(exit_code)
+
+    for number, exit_code in (SIGNALS | {signal.SIGHUP: ExitCode.TERMINATED}).items():
+        asyncio.get_running_loop().add_signal_handler(number, stop, exit_code)
+    try:
+        return await work
+    except asyncio.CancelledError:
+        raise Failed("The node has stopped. Run the same command again to continue.", exit_codes[0]) from None
+
+
+def main(arguments: Sequence[str]) -> int:
+    if {"-h", "--help"} & set(arguments):
+        sys.stdout.write(HELP)
+        return ExitCode.DONE
+    for_node, for_add = split_arguments(arguments)
+    if not for_add:
+        _replace_process(_command("up", *for_node))
+    try:
+        if not for_node and (running := local_nodes.running()):
+            asyncio.run(wait_for_leader(running[0]))
+            _replace_process(_add(running[0], for_add))
+        return asyncio.run(_until_signal(for_node, for_add, Output()))
+    except Failed as error:
+        sys.stderr.write(f"{error}\n")
+        return error.exit_code
+    except KeyboardInterrupt:
+        return ExitCode.INTERRUPTED
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
