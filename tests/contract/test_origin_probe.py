@@ -98,7 +98,7 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
         await origins.stop()
 
 
-@pytest.fixture(params=[fake, own, pytest.param(before_nginx, marks=pytest.mark.integration)])
+@pytest.fixture(params=[fake, own, pytest.param(before_nginx, marks=[pytest.mark.integration, pytest.mark.slow])])
 async def bench(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Bench]:

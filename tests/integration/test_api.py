@@ -78,6 +78,7 @@ async def test_other_refusals(node: Node) -> None:
         assert problem["detail"]
 
 
+@pytest.mark.smoke
 async def test_task_lifecycle(node: Node) -> None:
     status, task = await node.post(
         "/tasks", {"url": "http://u:pa55word@127.0.0.1:9/a%20b.bin", "tags": {"gpu": "yes"}, "headers": ["Cookie: s=1"]}

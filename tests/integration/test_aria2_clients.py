@@ -26,6 +26,7 @@ async def wait(condition: Callable[[], T], what: str, *, timeout: float = 30) ->
     return await processes.until(lambda: asyncio.to_thread(condition), what, timeout=timeout)
 
 
+@pytest.mark.smoke
 async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: Path) -> None:
     async with serving() as web, nodes.cluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()

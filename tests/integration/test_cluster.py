@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import ftp, nginx, nodes, torrent, tree
+from tests.support import ftp, nginx, nodes, origin, torrent, tree
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 
@@ -37,6 +37,25 @@ def published(cluster: Cluster) -> list[str]:
         if Path(folder).name != ".ariacluster"
         for name in names
     ]
+
+
+@pytest.mark.smoke
+async def test_three_nodes_share_the_downloads_and_finish_those_of_a_killed_leader(tmp_path: Path) -> None:
+    paths = [f"/bytes/2000000/{number}.bin" for number in range(6)]
+    async with origin.serving() as web, nodes.cluster(tmp_path, slots=2) as cluster:
+        ids = [await submit(cluster.nodes[n % 3], web.url(path, rate=2_000)) for n, path in enumerate(paths)]
+
+        async def everyone_downloads() -> bool:
+            return len({task["worker_name"] for task in await cluster.tasks(ids) if task["completed_bytes"]}) == 3
+
+        await until(everyone_downloads, "every node downloads", timeout=30)
+        leader = await cluster.leader()
+        await leader.kill()
+        for path in paths:
+            web.throttle(path, None)
+        for task in await cluster.finished(ids):
+            await check_hash(cluster, task, web.sha256(task["url"]))
+            assert task["worker_name"] != leader.name
 
 
 async def test_sixty_downloads_over_three_nodes(tmp_path: Path) -> None:

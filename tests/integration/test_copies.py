@@ -35,6 +35,7 @@ async def stored_on(task: Any, *holders: nodes.Node) -> Any:
     return await until(arrived, f"{task['name']} is on {[node.name for node in holders]}", timeout=60)
 
 
+@pytest.mark.smoke
 async def test_file_is_downloaded_once_for_all_nodes(tmp_path: Path) -> None:
     async with origin.serving() as web, nodes.cluster(tmp_path, 3) as cluster:
         first, second, third = cluster.nodes

@@ -33,6 +33,7 @@ async def fetch(
         return response.status, response.headers, await response.read()
 
 
+@pytest.mark.smoke
 async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
     served = tmp_path / "served"
     served.mkdir()

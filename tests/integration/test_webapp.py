@@ -61,6 +61,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
         await node.stop()
 
 
+@pytest.mark.smoke
 async def test_web_app_starts_and_stops_with_its_node(node: Node) -> None:
     status, text = await page(node.ui_port)
     assert status == 200

@@ -14,6 +14,7 @@ from ariacluster.domain.cluster_choice import NodeInfo
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.adapters.mdns.discovery import ZeroconfDiscovery
 from tests.support.fake_node import FakeNode
+from tests.support.processes import until
 
 NAS = DiscoveredNode("nas", "home", "c1", "http://192.0.2.7:8000")
 PI = DiscoveredNode("pi", "home", "c1", "http://192.0.2.8:8000")
@@ -34,18 +35,22 @@ def test_choose_rejects_several_clusters() -> None:
 
 
 async def test_listen_finds_a_node_by_mdns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(programs, "DISCOVERY_TIME", 10.0)  # it returns soon after the answer
+    """Nodes of other tests may answer first and end the wait, as other clusters on a LAN do."""
+    monkeypatch.setattr(programs, "DISCOVERY_TIME", 10.0)  # it returns soon after the first answer
     name = f"heard-{secrets.token_hex(4)}"
     own = NodeInfo(
         node_id=secrets.token_hex(8), node_name=name, cluster_name="n", cluster_id="c", address="127.0.0.1", port=4242
     )
     discovery = ZeroconfDiscovery("127.0.0.1")
     await discovery.start(own)
+
+    async def is_found() -> bool:
+        return DiscoveredNode(name, "n", "c", "http://127.0.0.1:4242") in await listen()
+
     try:
-        received = await listen()
+        await until(is_found, "the node is found", timeout=30)
     finally:
         await discovery.stop()
-    assert DiscoveredNode(name, "n", "c", "http://127.0.0.1:4242") in received
 
 
 async def test_listen_without_node_package_finds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
