@@ -63,7 +63,8 @@ class _RepairingEnd(_End):
             super().data_received(data)
             return
         self._head += data
-        if end := _END_OF_HEAD.search(self._head):
+        # Only the new bytes are searched, and the three before them: a server may send one at a time.
+        if end := _END_OF_HEAD.search(self._head, max(0, len(self._head) - len(data) - 3)):
             status, *lines = re.split(rb"\r?\n", self._head[: end.start()])
             body, self._head = self._head[end.end() :], None
             # Only the first response of a connection is repaired.
