@@ -73,6 +73,28 @@ async def test_addresses_of_the_interfaces_are_refused_except_for_the_owner() ->
         assert (await ended(json.loads(ran.output)[0]["id"]))["status"] == "completed"
 
 
+async def test_server_that_shares_its_name_with_this_machine_cannot_use_the_owners_permission() -> None:
+    async with Lab(hosts=2) as lab, service(host := lab.hosts[0]) as seen:
+        stranger, names = lab.hosts[1], lab.folder / "names"
+        names.write_text(f"127.0.0.1 localhost\n{stranger.address} evil.test\n{host.facts.ula} evil.test\n")
+        assert (await host.exec("sh", "-c", f"mount --make-rprivate / && mount --bind {names} /etc/hosts")).code == 0
+        await host.start("--no-mdns", "--no-dht")
+        await lab.one_cluster(within=40)
+
+        async def redirect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with contextlib.closing(writer):
+                if (await reader.readuntil(b"\r\n\r\n")).startswith(b"GET"):
+                    server.close()  # the next connection goes to the other address
+                    writer.write(b"HTTP/1.1 302 Found\r\nLocation: /admin\r\nConnection: close\r\n\r\n")
+
+        listener = await stranger.socket()
+        listener.bind(("0.0.0.0", PORT))
+        with contextlib.closing(server := await asyncio.start_server(redirect, sock=listener)):
+            link = f"http://evil.test:{PORT}/film"
+            await host.exec(sys.executable, "-m", "ariacluster", "--url", host.address, "add", "--watch", link)
+        assert "GET /film" in seen and "GET /admin" not in seen, seen
+
+
 async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
     async with Lab(hosts=3) as lab:
         alone, joining, stranger = lab.hosts

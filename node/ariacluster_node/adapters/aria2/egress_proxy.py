@@ -311,7 +311,8 @@ class EgressProxy:
                 (address, port),
             )
             for address in sorted(addresses, key=lambda address: ":" in address)
-            if allow_local or not is_local(address) or (is_permitted and is_this_machine(address))
+            # Another machine that has the same name could redirect to any path of the permitted server.
+            if allow_local or (is_this_machine(address) if is_permitted else not is_local(address))
         ]
         if not allowed:
             raise Refusal(LOCAL_SERVER)
