@@ -95,6 +95,12 @@ async def test_webhook_gets_its_url_as_given(node: Node) -> None:
     }
 
 
+async def test_webhook_with_other_letters_keeps_its_escapes(node: Node) -> None:
+    async with Target([OK]).serving() as target:
+        assert await notify(node, f"http://{target.address}/büro/%7e?sig=a%2fb%3A") == 200
+    assert target.requests[0][0].startswith("POST /b%C3%BCro/%7e?sig=a%2fb%3A ")
+
+
 async def test_targets_get_no_login_of_the_owner(node: Node) -> None:
     async with Target([OK]).serving() as target:
         urls = [f"{scheme}://{target.address}/token" for scheme in ("http", "json", "form", "ntfy", "gotify")]

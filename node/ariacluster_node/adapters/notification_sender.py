@@ -12,11 +12,12 @@ import logging
 import os
 import socket
 import ssl
+import string
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
 import certifi
@@ -95,7 +96,8 @@ async def _post(url: str, text: str) -> bool:
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
     tls = ssl.create_default_context()
     tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())  # as Apprise does
-    target, headers = URL(url, encoded=url.isascii()), {OUTGOING: "1"}
+    target = URL(quote(url, safe=string.punctuation), encoded=True).with_host(URL(url).raw_host or "")
+    headers = {OUTGOING: "1"}
     if "@" in target.raw_authority:  # aiohttp would accept only Latin-1
         login = unquote_to_bytes(f"{target.raw_user or ''}:{target.raw_password or ''}")
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
@@ -138,16 +140,6 @@ class _AppriseGuard:
         socket.SocketIO.readinto = read_limited  # type: ignore[method-assign, assignment]
 
 
-def _mark_requests() -> None:
-    """Add `OUTGOING` to each HTTP request of Apprise: a target can redirect it to a node."""
-    from requests.adapters import HTTPAdapter
-
-    def mark(_: HTTPAdapter, request: Any, **__: Any) -> None:
-        request.headers[OUTGOING] = "1"
-
-    HTTPAdapter.add_headers = mark  # type: ignore[method-assign, assignment]
-
-
 def _serve(*, allow_local: bool) -> None:
     import apprise
 
@@ -180,7 +172,6 @@ def _serve(*, allow_local: bool) -> None:
         return refused[0] if refused else "notify.unreachable"
 
     guard = _AppriseGuard()
-    _mark_requests()
     logging.disable()  # Apprise logs parts of URLs
     if not allow_local:
         sys.addaudithook(refuse_local)
