@@ -50,7 +50,8 @@ LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"}
 ROUTE_OPTIONS = frozenset(
     {"all-proxy", "http-proxy", "https-proxy", "ftp-proxy", "no-proxy", "ssh-host-key-md", "bt-tracker"}
 )
-"""Options that decide which other machines can read a request. Tasks can't set `check-certificate`."""
+"""Options that decide which other machines can read a request. An empty one counts, too: it replaces that of the node.
+Tasks can't set `check-certificate`."""
 
 ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host"})
 """Headers with which a proxy, or a server of several sites, chooses who gets a request."""
@@ -264,6 +265,6 @@ def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
 def _route_of(spec: TaskSpec) -> tuple[dict[str, str], list[str]]:
     headers = (*spec.headers, spec.options.get("header", ""))
     return (
-        {key: value for key, value in spec.options.items() if key in ROUTE_OPTIONS and value},
+        {key: value for key, value in spec.options.items() if key in ROUTE_OPTIONS},
         [f"{_name_of(line)}:{line.partition(':')[2].strip()}" for line in headers if _name_of(line) in ROUTE_HEADERS],
     )

@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from tests.support import nodes, origin
+from tests.support import ftp, nodes, origin
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 from tests.support.torrent import make_torrent
@@ -67,8 +67,9 @@ async def assert_kept_secret(node: Node, task: str) -> None:
     shown = [await node.get(path) for path in (f"/tasks/{task}", "/history")]
     shown += [await rpc(node, method, task) for method in ("tellStatus", "getOption")]
     assert SECRET not in str(shown) + await node.process.text()
-    status, problem = await node.call("PATCH", f"/tasks/{task}", {"options": {"all-proxy": PROXY}})
-    assert (status, problem.get("field")) == (400, "options"), problem
+    for route in ({"all-proxy": PROXY}, {"http-proxy": ""}, {"no-proxy": ""}):  # empty ones replace those of the node
+        status, problem = await node.call("PATCH", f"/tasks/{task}", {"options": route})
+        assert (status, problem.get("field")) == (400, "options"), problem
     assert await asyncio.to_thread(files_with, SECRET, node.data) == []
 
 
@@ -133,6 +134,20 @@ async def test_aria2_does_not_reuse_a_login_for_another_task(cluster: Cluster, n
             await cluster.finished([await submit(node, url=url, options=options)])
         assert "Authorization" in site.seen["/bytes/100/own"][-1]
         assert "Authorization" not in site.seen["/bytes/100/other"][-1]
+
+
+async def test_ftp_login_is_not_kept_for_a_task_with_a_wrong_password(
+    cluster: Cluster, node: Node, tmp_path: Path
+) -> None:
+    for name in ("own", "private"):
+        (tmp_path / name).write_text(name)
+    async with ftp.origin(tmp_path, tmp_path / "ftp") as server:
+        reuse, statuses = {"ftp-reuse-connection": "true"}, []
+        for name, login in (("own", ftp.LOGIN), ("private", "ada:wrong")):
+            url = server.url(name).replace("//", f"//{login}@")
+            [task] = await cluster.finished([await submit(node, url=url, options=reuse, max_attempts=1)])
+            statuses.append(task["status"])
+    assert statuses == ["completed", "failed"]
 
 
 async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: Cluster, node: Node) -> None:

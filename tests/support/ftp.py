@@ -1,4 +1,4 @@
-"""A real FTP server as the origin of downloads: pyftpdlib, anonymous and read-only, on loopback."""
+"""A real FTP server as the origin of downloads: pyftpdlib, read-only, on loopback."""
 
 import asyncio
 import importlib.util
@@ -12,6 +12,9 @@ from urllib.parse import quote
 import pytest
 
 from tests.support import ports, processes
+
+LOGIN = "ada:right"
+"""The one user besides `anonymous`."""
 
 _SENT = re.compile(r"RETR (?P<path>.+) completed=(?P<completed>[01]) bytes=(?P<bytes>\d+) ")
 
@@ -35,6 +38,8 @@ class Handler(FTPHandler):
 
 port, folder = sys.argv[1:]
 Handler.authorizer.add_anonymous(folder)
+Handler.authorizer.add_user("ada", "right", folder)
+Handler.auth_failed_timeout = 0
 config_logging()
 FTPServer(("127.0.0.1", int(port)), Handler).serve_forever()
 """

@@ -144,7 +144,7 @@ def test_secrets_only_apply_to_the_same_server(url: str, trusted: bool) -> None:
         ({"ssh-host-key-md": "md5=" + 32 * "0"}, {}, True),
         ({}, {"bt-tracker": "http://evil"}, True),
         ({"all-proxy": "http://good", "split": "2"}, {"all-proxy": "http://good", "split": "4"}, False),
-        ({}, {"all-proxy": ""}, False),
+        ({}, {"all-proxy": ""}, True),  # it switches off the proxy of the node
     ],
 )
 def test_options_that_could_leak_secrets(old: dict[str, str], new: dict[str, str], changes: bool) -> None:

@@ -87,8 +87,9 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those of the egress proxy."""
     options: dict[str, Any] = public_options(job.options) if job.anonymous else dict(job.options)
-    # With this option, aria2 would remember the login and send it with other downloads, through their proxies.
+    # With these options, aria2 would keep the login and use it for other downloads.
     options.pop("http-auth-challenge", None)
+    options.pop("ftp-reuse-connection", None)
     if job.anonymous and options.get("referer") == "*" and job.links:
         options["referer"] = public_link(job.links[0])
     if job.in_order:
