@@ -3,6 +3,7 @@
 from itertools import permutations
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ def rows(table: ClusterState) -> dict[str, Task]:
 three = st.tuples(histories, histories, histories)
 
 
+@pytest.mark.slow
 @given(histories, three)
 @settings(max_examples=100)
 def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], ...]) -> None:
@@ -68,6 +70,7 @@ def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list
         assert into.tasks[row.id].seq == row.seq  # existing tasks keep their position
 
 
+@pytest.mark.slow
 @given(histories, three)
 def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)
@@ -77,6 +80,7 @@ def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step
     assert all(into.tasks[task_id].state is TaskState.COMPLETED for task_id in done - into.removed_ids.keys())
 
 
+@pytest.mark.slow
 @given(histories, three)
 def test_merging_two_tasks_is_commutative(common: list[Step], own: tuple[list[Step], ...]) -> None:
     first, second, third = (rows(table) for table in apart(common, *own))

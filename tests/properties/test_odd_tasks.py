@@ -21,6 +21,7 @@ def log() -> list[bytes]:
     return log_of(TASKS, events=4, seed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_odd_tasks_give_the_same_state_on_every_python(
     log: list[bytes], tmp_path: Path, request: pytest.FixtureRequest

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -279,6 +280,7 @@ def situations(draw: st.DrawFn) -> Situation:
     return Situation(table, draw(views_of(table)), author.now)
 
 
+@pytest.mark.slow
 @given(situations())
 @settings(max_examples=300)
 def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
@@ -297,6 +299,7 @@ def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
     assert not moved or max(moved.values()) == 1, "moved back and forth"
 
 
+@pytest.mark.slow
 @given(situations())
 @settings(max_examples=200)
 def test_every_waiting_task_has_a_reason(situation: Situation) -> None:

@@ -8,6 +8,7 @@ from .test_simulation import TIMEOUT_S, simulate
 pytestmark = pytest.mark.timeout(TIMEOUT_S + 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(MUTATIONS))
 def test_mutation_is_detected(name: str) -> None:
     mutation = MUTATIONS[name]

@@ -26,6 +26,12 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+def test_a_few_schedules_are_not_violated() -> None:
+    ran = simulate("9", "--jobs", "1")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "schedules"),
     [
@@ -45,6 +51,7 @@ def test_no_schedule_is_violated(profile: str, schedules: int) -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+@pytest.mark.slow
 def test_schedules_make_progress() -> None:
     """A cluster that never works would violate nothing."""
     ran = simulate("12", "--profile", "members")
@@ -61,6 +68,7 @@ def test_schedules_make_progress() -> None:
     assert all(known.get(what, 0) > 10 for what in wanted), ran.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["members", "shuffled"])
 def test_seed_is_reproducible(profile: str) -> None:
     first, again = (simulate("3", "--profile", profile, "--jobs", "1", "--traces") for _ in range(2))

@@ -33,7 +33,7 @@ from tests.support.origin import Origin, serving
 from tests.support.processes import until
 from tests.support.single_calls import add, remove
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 A, B = "00000000000000aa", "00000000000000bb"
 BINARIES = {"installed": "/usr/bin:/usr/local/bin", "packaged": ""}

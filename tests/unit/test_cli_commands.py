@@ -13,6 +13,7 @@ import pytest
 from ariacluster.cli.cluster_view import StatusDocument
 from ariacluster.cli.framework import load
 from ariacluster.cli.main import build
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.protocol.problems import Problem
@@ -601,7 +602,7 @@ async def test_unreachable_node_has_its_own_exit_code(run: Run) -> None:
 
 
 async def test_missing_leader_has_its_own_exit_code(fake: FakeNode, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ariacluster.client.client.NodeClient.__init__.__kwdefaults__", {"deadline": 0.2})
+    monkeypatch.setitem(NodeClient.__init__.__kwdefaults__ or {}, "deadline", 0.2)
     fake.refusals = [NoLeader("The cluster has no leader.")] * 1000
     assert (await run("add", "http://a")).code == 4
     assert (await run("task", "ls")).code == 4
