@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import io
 import json
+import struct
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
@@ -13,7 +14,9 @@ import pytest_asyncio
 from yarl import URL
 
 from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster_ui.quotas import CONNECTIONS
 from tests.integration.test_files import fetch
+from tests.integration.test_odd_input import UPGRADE
 from tests.support import nodes, origin
 from tests.support.demo import webapp
 from tests.support.processes import until
@@ -55,6 +58,17 @@ class Host(contextlib.ExitStack):
             reader = await self.send(port, f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n")
             return int((await reader.readline())[9:12] or 0)
         return 0
+
+    async def can_send(self, port: int, head: str, data: bytes) -> bool:
+        """Send a request and, once it is answered, more data. Return whether the connection takes all of it."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
+        self.callback(lambda: writer.transport.abort())
+        writer.write(head.encode())
+        await reader.readuntil(b"\r\n\r\n")
+        with contextlib.suppress(ConnectionError):
+            writer.write(data)
+            await writer.drain()
+        return not writer.is_closing()
 
     async def flood(self, count: int, port: int, path: str, headers: str = "") -> list[int]:
         statuses: list[int] = []
@@ -134,6 +148,43 @@ async def test_silent_connections_do_not_push_out_those_of_others(site: Site) ->
             assert has_timed_out or not closed([waiting]), port
 
 
+async def test_several_hosts_cannot_fill_the_web_app(site: Site) -> None:
+    share, total = CONNECTIONS
+    with contextlib.ExitStack() as stack:
+        for number in range(total // share):
+            greedy = stack.enter_context(Host(f"127.0.1.{number + 1}"))
+            for _ in range(share):
+                await greedy.send(site.app_port)
+        await check_others_are_served(site)
+
+
+@pytest.mark.parametrize("kind", ["messages", "requests"])
+async def test_sender_of_unfinished_input_is_refused_alone(site: Site, kind: str) -> None:
+    if kind == "messages":
+        headers = "".join(f"{name}: {value.decode()}\r\n" for name, value in UPGRADE.items())
+        head = f"GET /jsonrpc HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"
+        data = b"\x81\xff" + struct.pack(">QI", 15_000_001, 0) + bytes(15_000_000)
+    else:
+        head = "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        data = 15 * (b"GET / HTTP/1.1\r\nHost: localhost\r\n" + 120 * (b"X: " + 8_000 * b"a" + b"\r\n") + b"\r\n")
+    with Host("127.0.0.10") as greedy:
+        assert not all([await greedy.can_send(site.holder.port, head, data) for _ in range(10)])
+        await check_others_are_served(site)
+
+
+async def test_handled_input_counts_no_longer(site: Site) -> None:
+    call = '{"id": 1, "method": "aria2.getVersion"}' + 10_000_000 * " "
+    async with (
+        aiohttp.ClientSession(f"http://{site.holder.address}") as session,
+        session.ws_connect("/jsonrpc") as socket,
+    ):
+        for _ in range(8):
+            await socket.send_str(call)
+            assert "result" in await socket.receive_json()
+            async with session.post("/jsonrpc", data=io.BytesIO(call.encode()), headers=JSON) as response:
+                assert "result" in await response.json(content_type=None)
+
+
 async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
     for path in ("/_nicegui_ws/socket.io/?EIO=4&transport=polling", "/settings"):
 
@@ -176,6 +227,20 @@ async def test_huge_tasks_are_listed_on_several_pages(site: Site) -> None:
         statuses = [await greedy.ask(node.port, "/tasks?limit=1000") for _ in range(6)]
         assert statuses[::5] == [200, 503], "responses that it doesn't read count against its share"
         assert await other.ask(node.port, "/tasks?limit=1000") == 200
+
+
+async def test_huge_tasks_are_watched_in_several_frames(site: Site) -> None:
+    tasks = [{"url": f"http://192.0.2.1/watched-{n}/{'a' * 8_000}/f", "paused": True} for n in range(200)]
+    _, result = await site.other.call("POST", "/tasks/batch", json.dumps({"tasks": tasks}).encode(), JSON)
+    missing = {item["id"] for item in result["results"]}
+    async with (
+        aiohttp.ClientSession(f"http://{site.other.address}") as session,
+        session.ws_connect(f"/events?topics=tasks&watch={','.join(missing)}", max_msg_size=1_000_000) as socket,
+    ):
+        while missing:
+            frame = await socket.receive_json(timeout=30)
+            assert frame["type"] != "bye"
+            missing -= {task["id"] for task in frame.get("tasks", ()) if "status" in task}
 
 
 async def test_errors_do_not_repeat_a_huge_request(site: Site) -> None:

@@ -229,6 +229,21 @@ async def test_one_client_cannot_use_all_connections_and_streams(
         assert (await api.ask({"Host": "nas"}))[0] == 200
 
 
+async def test_unused_connections_make_room_for_their_client(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "MAX_PER_CLIENT", 2)
+    monkeypatch.setattr(room, "UNUSED_S", 0.0)
+    async with served(site) as api:
+        assert [(await api.ask({"Host": "nas"}))[0] for _ in range(4)] == [200] * 4
+        assert api.gate.connections == 2
+
+
+async def test_full_node_takes_a_connection_from_the_greediest(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "MAX_CONNECTIONS", 2)
+    async with served(site) as api:
+        assert [(await api.ask({"Host": "nas"}, path="/events"))[0] for _ in range(3)] == [200] * 3
+        assert api.gate.connections == 2
+
+
 async def test_memory_for_bodies_is_shared(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "MAX_BODY_BYTES", 1_000)
     headers = {"Host": "nas", "Content-Type": "application/json"}

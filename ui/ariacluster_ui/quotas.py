@@ -10,7 +10,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster.protocol.quotas import Quota
+from ariacluster.protocol.quotas import Quota, oldest_of_greediest
 
 # Pairs are the limits for one visitor and for all.
 
@@ -46,8 +46,13 @@ def check_sessions(addresses: Iterable[str]) -> None:
 
 def limit_connections(config: uvicorn.Config) -> None:
     """Limit the number of connections, and the memory that each can take."""
-    quota = Quota(*CONNECTIONS)
-    addresses: dict[asyncio.BaseTransport, str] = {}
+    share, total = CONNECTIONS
+    quota = Quota(share)
+    addresses: dict[asyncio.Transport, str] = {}
+
+    def close(transport: asyncio.Transport) -> None:
+        quota.release(addresses.pop(transport))
+        transport.abort()
 
     class Counted(asyncio.Protocol):
         def connection_made(self, transport: Any) -> None:
@@ -56,7 +61,9 @@ def limit_connections(config: uvicorn.Config) -> None:
             if transport not in addresses:  # a WebSocket takes over the connection of its request
                 addresses[transport] = (transport.get_extra_info("peername") or ("",))[0]
                 if not quota.take(addresses[transport]):
-                    transport.abort()
+                    close(transport)
+                elif len(addresses) > total:  # or a few hosts could keep everybody out, even ones that have no access
+                    close(oldest_of_greediest(addresses))
 
         def connection_lost(self, exc: Exception | None) -> None:
             if self._counted in addresses:

@@ -1,14 +1,15 @@
-"""Limit open connections, and drop clients that send no request or do not read their response."""
+"""Limit open connections and their memory, and drop clients that send no request or do not read their response."""
 
 import asyncio
 import contextlib
 import resource
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 
-from aiohttp import web
+from aiohttp import StreamReader, WSMessage, web
 
 from ariacluster.protocol.quotas import Quota, oldest_of_greediest
+from ariacluster_node.api import quotas
 
 MAX_CONNECTIONS = 1_500
 """Limit of open connections. Files and the node's other sockets need file descriptors, too."""
@@ -28,8 +29,17 @@ WRITE_TIMEOUT_S = 30.0
 KEEPALIVE_S = 60.0
 """Time for which an idle connection stays open for another request."""
 
+UNUSED_S = 5.0
+"""Time after which an idle connection may be closed for a new one of its client. Until then, a request may be on its way."""
+
 SWEEP_INTERVAL_S = 2.0
 """Interval at which the time limits are checked."""
+
+SMALL_INPUT_BYTES = 64 * 1024
+"""A connection that holds no more than this is never closed for the memory that others take."""
+
+FRAMING_BYTES = 64
+"""Allowance for input that no handler sees, such as line ends, frame headers and pings: per message, and per sweep."""
 
 BACKLOG = 512
 
@@ -41,11 +51,16 @@ class Connection(asyncio.Protocol):
         self._limiter = limiter
         self._handler = handler
         self._transport: asyncio.Transport | None = None
-        self.opened_at = self._stuck_since = asyncio.get_running_loop().time()
+        self.opened_at = self.used_at = self._stuck_since = asyncio.get_running_loop().time()
         self._buffered = 0
         self.address = ""
         self.requests = 0
         """Requests in progress."""
+        self.held = 0
+        """Received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages. Bodies
+        are counted by `quotas.take_body`."""
+        self._body: StreamReader | None = None
+        self._body_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -56,6 +71,27 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._handler.data_received(data)
+        self.count(len(data))
+
+    def count(self, length: int) -> None:
+        """Add to the bytes that are held; negative once they are handled."""
+        body_bytes = self._body.total_bytes if self._body else 0
+        length, self._body_bytes = length - (body_bytes - self._body_bytes), body_bytes
+        self._limiter.hold(self._handler, length)
+
+    @contextlib.contextmanager
+    def serving(self, request: web.BaseRequest) -> Iterator[None]:
+        """Count a request while the block runs."""
+        self.requests += 1
+        self._body, self._body_bytes = request.content if request.body_exists else None, 0
+        self.count(0)
+        try:
+            yield
+        finally:
+            self.requests -= 1
+            self.used_at = asyncio.get_running_loop().time()
+            headers = sum(len(name) + len(value) + len(": \r\n") for name, value in request.raw_headers)
+            self.count(-len(request.raw_path) - headers - FRAMING_BYTES)
 
     def eof_received(self) -> None:
         self._handler.eof_received()
@@ -93,6 +129,7 @@ class ConnectionLimiter:
         self._connections: dict[web.RequestHandler, Connection] = {}
         self._silent: dict[web.RequestHandler, Connection] = {}  # no request yet
         self._quota = Quota(MAX_PER_CLIENT)
+        self._held = Quota(quotas.MAX_BODY_BYTES, quotas.MAX_ALL_BODY_BYTES)
 
     def __call__(self) -> Connection:
         return Connection(self, self._server())
@@ -104,36 +141,49 @@ class ConnectionLimiter:
     def opened(self, handler: web.RequestHandler, connection: Connection) -> None:
         self._connections[handler] = self._silent[handler] = connection
         if not self._quota.take(connection.address):
-            self._abort(handler)
+            unused = self._idle(connection.opened_at - UNUSED_S)
+            self._abort(next((other for other, address in unused if address == connection.address), handler))
         if len(self._silent) > MAX_IDLE:
             self._abort(oldest_of_greediest({other: known.address for other, known in self._silent.items()}))
         if len(self._connections) > self._max_connections:
-            idle = (
-                other for other, known in self._connections.items() if not known.requests and other not in self._silent
-            )
-            self._abort(next(idle, handler))
+            addresses = {other: known.address for other, known in self._connections.items()}
+            self._abort(oldest_of_greediest(dict(self._idle(connection.opened_at)) or addresses))
+
+    def _idle(self, since: float) -> Iterator[tuple[web.RequestHandler, str]]:
+        """Yield the connections whose last request had ended by then, with their addresses, the oldest first."""
+        for handler, connection in self._connections.items():
+            if not connection.requests and handler not in self._silent and connection.used_at <= since:
+                yield handler, connection.address
+
+    def hold(self, handler: web.RequestHandler, length: int) -> None:
+        """Add to the bytes that a connection holds, and close it if its client has too many."""
+        if (connection := self._connections.get(handler)) is not None:
+            length = max(length, -connection.held)
+            connection.held += length
+            if not self._held.take(connection.address, length) and length > 0 and connection.held > SMALL_INPUT_BYTES:
+                self._abort(handler)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = self._connections.get(request.protocol)
         self._silent.pop(request.protocol, None)
         if connection is None:  # closed while its request was parsed
             return await self._next_handler(request)
-        connection.requests += 1
-        try:
+        with connection.serving(request):
             return await self._next_handler(request)
-        finally:
-            connection.requests -= 1
 
     def closed(self, handler: web.RequestHandler) -> None:
         self._silent.pop(handler, None)
         if (connection := self._connections.pop(handler, None)) is not None:
             self._quota.release(connection.address)
+            self._held.release(connection.address, connection.held)
 
     async def sweep(self) -> None:
         """Close connections that exceed a time limit, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             now = asyncio.get_running_loop().time()
+            for handler in self._connections:
+                self.hold(handler, -FRAMING_BYTES)
             late = [
                 handler
                 for handler, connection in self._silent.items()
@@ -149,6 +199,19 @@ class ConnectionLimiter:
         if (connection := self._connections.get(handler)) is not None:
             self.closed(handler)
             connection.abort()
+
+
+async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
+    """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
+    connection = request.transport and request.transport.get_protocol()
+    async for message in socket:
+        data = message.data.encode() if isinstance(message.data, str) else message.data
+        length = len(data) if isinstance(data, bytes) else 0
+        del data
+        yield message
+        del message  # or an idle socket would keep its memory
+        if isinstance(connection, Connection):
+            connection.count(-length - FRAMING_BYTES)
 
 
 @contextlib.asynccontextmanager

@@ -12,6 +12,7 @@ from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
 from ariacluster_node.api import quotas
+from ariacluster_node.api.connection_limits import messages
 from ariacluster_node.api.http import check_query, int_param, read_services, split_commas
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
 from ariacluster_node.services.event_hub import EventHub, Subscription
@@ -108,7 +109,7 @@ async def _serve_socket(
     await socket.prepare(request)
     async with asyncio.TaskGroup() as group:
         sender = group.create_task(_send(request, socket, subscription))
-        await _receive(request.app[HUB], socket, subscription)
+        await _receive(request, socket, subscription)
         if not subscription.ended:
             sender.cancel()
     return socket
@@ -127,15 +128,15 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
         _abort(request)
 
 
-async def _receive(hub: EventHub, socket: web.WebSocketResponse, subscription: Subscription) -> None:
-    async for frame in socket:
+async def _receive(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
+    async for frame in messages(request, socket):
         if frame.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
             return
         try:
             if frame.type is not WSMsgType.TEXT:
                 raise InvalidInput("request.binary")
             watch = _parse_watch(frame.data)
-            hub.follow(subscription, _check_ids(watch.watch), watch.top)
+            request.app[HUB].follow(subscription, _check_ids(watch.watch), watch.top)
         except AriaClusterError as error:
             subscription.end(error.code, error.detail)
 

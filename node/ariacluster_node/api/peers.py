@@ -14,6 +14,7 @@ from ariacluster.domain.cluster_choice import JoinRequest, NodeInfo
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.peers import MAX_REPORT, STREAM_REFUSED, decode_report, encode, peer_token
+from ariacluster_node.api.connection_limits import messages
 from ariacluster_node.api.http import SERVICES, error_response, json_response, parse_body
 from ariacluster_node.services.concurrency import race
 from ariacluster_node.services.heartbeats import LeaderStream
@@ -58,7 +59,7 @@ async def serve_reports(request: web.Request) -> web.StreamResponse:
             raise InvalidInput("peer.websocket")
         with request.app[SERVICES].heartbeats.listen() as stream:
             await socket.prepare(request)
-            await _serve_stream(socket, stream)
+            await _serve_stream(request, socket, stream)
         return socket
     except AriaClusterError as error:
         response = error_response(error)
@@ -66,17 +67,17 @@ async def serve_reports(request: web.Request) -> web.StreamResponse:
         return response
 
 
-async def _serve_stream(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
+async def _serve_stream(request: web.Request, socket: web.WebSocketResponse, stream: LeaderStream) -> None:
     """Receive and send until either side closes. Separate tasks, so that a slow reader can still report."""
     try:
-        await race(_receive(socket, stream), _send(socket, stream))
+        await race(_receive(request, socket, stream), _send(socket, stream))
     except AriaClusterError as error:
         log.info("report stream closed", reason=error.detail)
         await socket.close(code=STREAM_REFUSED, message=error.code.encode())
 
 
-async def _receive(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
-    async for message in socket:
+async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: LeaderStream) -> None:
+    async for message in messages(request, socket):
         if message.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
             return
         if message.type is not WSMsgType.BINARY:

@@ -32,6 +32,9 @@ from ariacluster_node.services.task_actions import TaskActions
 MAX_BUFFER = 1024 * 1024
 """Limit for unread frames of a subscriber in bytes: some minutes of events. A slower subscriber is disconnected."""
 
+NEW_TASKS_BYTES = MAX_BUFFER // 2
+"""A frame takes newly watched tasks until it has this size. The others follow when the subscriber has read it."""
+
 MAX_WAITING = 4_096
 """Limit for the number of unread frames."""
 
@@ -79,6 +82,11 @@ class Subscription:
         self._size = 0
         self._changed = asyncio.Event()
         self.follow(watch, top)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether it has no room for a frame with new tasks."""
+        return self._size > NEW_TASKS_BYTES // 2
 
     def follow(self, watch: Iterable[str], top: int) -> None:
         """Replace the watched tasks."""
@@ -349,17 +357,21 @@ class EventHub:
         for part in _parts([i for i in candidates if self._is_new(i)]):
             self._refresh_rows(part, encoded_changes, removed)
             await asyncio.sleep(0)
-        frames: dict[tuple[frozenset[str], frozenset[str]], Encoded | None] = {}
+        frames: dict[tuple[frozenset[str], frozenset[str]], tuple[Encoded | None, set[str]]] = {}
         for reader in list(self._readers):
             if "tasks" not in reader.topics or not reader.watched:
                 continue
-            fresh = frozenset(reader.new_tasks & watched)  # tasks watched since then follow in the next round
-            reader.new_tasks -= fresh
-            key = (reader.watched, fresh)
+            # Tasks that are watched since the start of this round follow in the next one.
+            fresh = frozenset(() if reader.is_behind else reader.new_tasks & watched)
+            key = (reader.watched - reader.new_tasks, fresh)
             if key not in frames:
-                frames[key] = self._task_frame(reader.watched, fresh, encoded_changes, removed)
-            if frame := frames[key]:
+                frames[key] = self._task_frame(*key, encoded_changes, removed)
+            frame, sent = frames[key]
+            reader.new_tasks -= sent
+            if frame:
                 reader.put(frame)
+            if sent and reader.new_tasks:
+                self._wake()
 
     def _is_new(self, task_id: str) -> bool:
         """Return whether the task may have changed since it was last sent."""
@@ -393,15 +405,22 @@ class EventHub:
                 updates[task.id] = msgspec.json.encode(change)
 
     def _task_frame(
-        self, watched: frozenset[str], fresh: frozenset[str], updates: dict[str, bytes], gone: set[str]
-    ) -> Encoded | None:
-        rows = [msgspec.json.encode(self._rows[i].resource) for i in fresh if i in self._rows]
-        rows += [data for i, data in updates.items() if i in watched and i not in fresh]
-        left = [i for i in gone | (fresh & self._missing) if i in watched]
+        self, known: frozenset[str], fresh: frozenset[str], updates: dict[str, bytes], gone: set[str]
+    ) -> tuple[Encoded | None, set[str]]:
+        """Return a frame with the changes of `known` tasks and the `fresh` ones that fit, and the ids of the latter."""
+        rows = [data for i, data in updates.items() if i in known]
+        size, sent = sum(map(len, rows)), self._missing & fresh
+        left = [*(gone & known), *sent]
+        for task_id in fresh & self._rows.keys():
+            if size > NEW_TASKS_BYTES:
+                break
+            rows.append(msgspec.json.encode(self._rows[task_id].resource))
+            size += len(rows[-1])
+            sent.add(task_id)
         if not rows and not left:
-            return None
+            return None, sent
         body = b'{"type":"tasks","tasks":[%s],"gone":%s}' % (b",".join(rows), msgspec.json.encode(left))
-        return Encoded("tasks", body)
+        return Encoded("tasks", body), sent
 
     # -- callbacks ------------------------------------------------------------------------------------------------
 

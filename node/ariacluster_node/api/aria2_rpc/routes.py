@@ -15,6 +15,7 @@ from ariacluster_node.api.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.api.aria2_rpc.methods import Aria2Methods, Caller
 from ariacluster_node.api.aria2_rpc.notifications import Notifier
 from ariacluster_node.api.aria2_rpc.response import Response, Syntax
+from ariacluster_node.api.connection_limits import messages
 from ariacluster_node.api.http import read_body
 
 MAX_REQUEST_BYTES = MAX_TEXT + 1024 * 1024
@@ -118,13 +119,13 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
 
 async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
     with request.app[NOTIFIER].listening(request, socket):
-        async for message in socket:
+        async for message in messages(request, socket):
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 break
             response = _new_response(request, json_rpc.SYNTAX)
             await json_rpc.answer(response, message.data)
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
-            del response  # or an idle socket would keep its memory
+            del message, response  # or an idle socket would keep its memory
             quotas.release_body(request)
             await asyncio.sleep(0)  # messages that have arrived already are read without a pause
     return socket
