@@ -99,7 +99,7 @@ _RANGE = re.compile(r" *([0-9]{1,7})(?: *- *([0-9]{1,7}))? *")
 
 
 def parse_ranges(text: str) -> list[range]:
-    """Parse a list of file numbers such as `1,3-5`. Return the ranges sorted, counted from 0; they may overlap.
+    """Parse a list of file numbers such as `1,3-5`. Return the ranges sorted and without overlaps, counted from 0.
 
     Raise `InvalidInput` for anything else: aria2 downloads every file when a range runs backwards.
     """
@@ -110,7 +110,11 @@ def parse_ranges(text: str) -> list[range]:
         if not 1 <= first <= last <= MAX_FILE_NUMBER:
             raise _invalid(message("input.file_numbers", most=MAX_FILE_NUMBER))
         found.append(range(first - 1, last))
-    return sorted(found, key=lambda files: files.start)
+    disjoint: list[range] = []
+    for files in sorted(found, key=lambda files: files.start):
+        if rest := range(max(files.start, disjoint[-1].stop if disjoint else 0), files.stop):
+            disjoint.append(rest)
+    return disjoint
 
 
 def format_ranges(numbers: Iterable[int]) -> str:
@@ -149,7 +153,9 @@ def selected_numbers(options: Mapping[str, str], count: int) -> Collection[int]:
     """Return the numbers (from 1) of the selected files of a document with `count` files."""
     if not (text := options.get(SELECT_FILE)):
         return range(1, count + 1)
-    return frozenset(number + 1 for files in parse_ranges(text) for number in files[:count])
+    return frozenset(
+        number + 1 for files in parse_ranges(text) for number in range(files.start, min(files.stop, count))
+    )
 
 
 def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
@@ -162,11 +168,7 @@ def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
         raise _invalid(message("input.file_count", n=len(lengths)))
     if any(name in options for name in METALINK_FILTERS):
         return sum(lengths)
-    size = counted = 0
-    for files in wanted:
-        size += sum(lengths[max(files.start, counted) : files.stop])
-        counted = max(counted, files.stop)
-    return size
+    return sum(sum(lengths[files.start : files.stop]) for files in wanted)
 
 
 def padding_of(files: Sequence[TorrentFile], options: Mapping[str, str]) -> tuple[frozenset[int], int]:

@@ -65,8 +65,13 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
 
 
 def _short_paths(torrent: Torrent) -> dict[int, str]:
-    paths = (file.path if torrent.single else f"{torrent.name}/{file.path}" for file in torrent.files)
-    return {number: short for number, path in enumerate(paths, 1) if (short := _shorten_path(path)) != path}
+    folder = "" if torrent.single else f"{torrent.name}/"
+    short_folder = _shorten_path(folder)
+    return {
+        number: short
+        for number, file in enumerate(torrent.files, 1)
+        if (short := short_folder + _shorten_path(file.path)) != folder + file.path
+    }
 
 
 def _shorten_path(path: str) -> str:

@@ -25,6 +25,15 @@ MAX_DIGITS = 19
 
 SHA1_BYTES = 20
 
+MAX_PATH_CHARS = 4_096
+"""Limit for the name and for each path: PATH_MAX."""
+
+MAX_EXPANDED_CHARS = 128_000_000
+"""Limit for the paths and links that aria2 makes of a torrent: enough for 100,000 files with five web seeds."""
+
+_STRING_BYTES = 64
+"""Memory that aria2 needs for a path or link besides its text."""
+
 MAX_TRACKERS = 100
 """Tiers of trackers that are read; aria2 reads them all, but nobody looks at more."""
 
@@ -70,6 +79,9 @@ def read_torrent(data: bytes) -> Torrent:
         raise _invalid("torrent.version")
     name = _path([info.get(b"name.utf-8", info.get(b"name"))], "torrent.field_name")
     files, single = _files(info, name)
+    web_seeds = _urls(top.get(b"url-list"))
+    if _expanded_chars(name, files, web_seeds) > MAX_EXPANDED_CHARS:
+        raise _invalid("torrent.expanded")
     size = sum(file.length for file in files)
     piece_length, pieces = info.get(b"piece length"), info.get(b"pieces")
     if not isinstance(piece_length, int) or piece_length <= 0:
@@ -87,8 +99,14 @@ def read_torrent(data: bytes) -> Torrent:
         created=created if isinstance(created, int) and created > 0 else 0,
         comment=comment.decode(errors="replace")[:1000] if isinstance(comment, bytes) else "",
         trackers=_trackers(top),
-        web_seeds=_urls(top.get(b"url-list")),
+        web_seeds=web_seeds,
     )
+
+
+def _expanded_chars(name: str, files: tuple[TorrentFile, ...], web_seeds: tuple[str, ...]) -> int:
+    """Return the size of all full paths and links. Each file repeats the name and every web seed, so it grows quadratically."""
+    paths = sum(_STRING_BYTES + len(name) + len(file.path) for file in files)
+    return paths * (1 + len(web_seeds)) + len(files) * sum(map(len, web_seeds))
 
 
 def _urls(value: Value) -> tuple[str, ...]:
@@ -152,6 +170,8 @@ def _path(values: list[Value], field: str) -> str:
         value.decode(errors="replace") if isinstance(value, bytes) else ""
         for value in dropwhile(lambda part: part == b"", values)
     )
+    if len(path) > MAX_PATH_CHARS:
+        raise _invalid(message("torrent.long_path", field=field, most=MAX_PATH_CHARS))
     if path[:1] in ("", "/") or path[-1] == "/" or not {".", ".."}.isdisjoint(path.split("/")):
         raise _invalid(message("torrent.outside", field=field, path=repr(path[:200])))
     if any(char < " " for char in path):

@@ -81,3 +81,7 @@ def test_other_options_do_not_affect_the_selection() -> None:
 )
 def test_padding_is_never_selected(text: str | None, padding: set[int], left: str) -> None:
     assert exclude_padding(text, padding) == left
+
+
+def test_overlapping_ranges_name_each_file_once() -> None:
+    assert parse_ranges("2-9,1-5,3,1-5,12") == [range(5), range(5, 9), range(11, 12)]

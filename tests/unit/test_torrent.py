@@ -169,3 +169,15 @@ def test_hybrid_torrent_with_deep_folders_is_accepted(tmp_path: Path) -> None:
 @pytest.mark.parametrize("field", [b"13:creation datei1.7E+9e", b"8:encoding1:a8:encoding1:b"])
 def test_mistakes_that_aria2_ignores_are_accepted(field: bytes) -> None:
     assert read_torrent(b"d" + field + torrent()[1:]) == read_torrent(torrent())
+
+
+@pytest.mark.parametrize(
+    ("name_chars", "files", "seeds", "reason"),
+    [(1_000_000, 2, 0, "4,096 characters"), (4_000, 40_000, 0, "too many files"), (1, 3_000, 3_000, "too many files")],
+)
+def test_torrent_that_expands_quadratically_is_refused(name_chars: int, files: int, seeds: int, reason: str) -> None:
+    listed: list[Bencodable] = [{"length": 0, "path": [str(number)]} for number in range(files)]
+    links: list[Bencodable] = [f"http://a/{number}/" for number in range(seeds)]
+    assert reason in refused(
+        bencode({"info": info(name="n" * name_chars, files=listed, pieces=b""), "url-list": links})
+    )
