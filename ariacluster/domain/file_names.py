@@ -157,6 +157,8 @@ def fit(name: str, limit: int = MAX_NAME_BYTES) -> str:
 def numbered(name: str, number: int) -> str:
     """Return `name.1.ext` for a name that is taken, as aria2 does. The stem is cut to the file system's limit."""
     stem, extension = splitext(name)
+    if len(f".{number}{extension}".encode(errors="surrogateescape")) >= MAX_NAME_BYTES:
+        stem, extension = name, ""
     ending = f".{number}{extension}"
     while stem and len((stem + ending).encode(errors="surrogateescape")) > MAX_NAME_BYTES:
         stem = stem[:-1]

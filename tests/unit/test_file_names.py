@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.file_names import fit, name_after_redirect, name_from_header, to_file_name
+from ariacluster.domain.file_names import fit, name_after_redirect, name_from_header, numbered, to_file_name
 
 
 @pytest.mark.parametrize(
@@ -98,3 +98,7 @@ def test_any_header_gives_one_usable_file_name(header: bytes) -> None:
 )
 def test_redirect_keeps_the_name_that_describes_the_file(in_link: str, in_target: str, name: str) -> None:
     assert name_after_redirect(f"http://a/{in_link}", in_target) == name
+
+
+def test_numbered_name_fits_despite_a_long_extension() -> None:
+    assert numbered("a." + "b" * 253, 1) == "a." + "b" * 251 + ".1"
