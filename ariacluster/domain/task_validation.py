@@ -26,6 +26,9 @@ from ariacluster.messages import message
 SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
 MAX_URLS = 64
 MAX_URL_CHARS = 8_192
+MAX_RAW_CHARS = 128 * 1024
+"""Limit for the links of a task, or for an option, before they are cleaned up. That blocks the event loop."""
+
 MAX_PATH_CHARS = 1_024
 MAX_TAGS = 32
 MAX_TAG_CHARS = 128
@@ -87,7 +90,7 @@ def validate_task(
     `not_before`: ms since the epoch, 0 for at once. `max_attempts` None: use the cluster setting. `now`: current time (ms),
     0 if unknown.
     """
-    urls = [_fit_magnet(clean_link(url)) for url in urls]
+    urls = _cleaned(urls)
     given = dict(options or {})
     if (selected := aria2_options.selection_of(urls)) and aria2_options.SELECT_FILE not in given:
         given[aria2_options.SELECT_FILE] = selected
@@ -136,7 +139,7 @@ def validate_links(
 ) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
     """Return the validated new links and headers of an existing task, or raise `InvalidInput`. `headers` None: keep the
     current ones. `spec`: the task, to check that the links match its other fields."""
-    links = _urls([_fit_magnet(clean_link(url)) for url in urls])
+    links = _urls(_cleaned(urls))
     fields = None if headers is None else _headers(headers)
     if spec is not None and spec.checksum is not None:
         _checksum(spec.checksum, links)
@@ -194,6 +197,13 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
     if len(urls) > 1 and "magnet" in kinds:
         raise InvalidInput("input.magnet_mirrors", field="urls")
     return tuple(urls)
+
+
+def _cleaned(urls: Sequence[str]) -> list[str]:
+    if len(urls) > MAX_URLS or sum(map(len, urls)) > MAX_RAW_CHARS:
+        _urls(urls)  # raises the more helpful error, if there is one
+        raise InvalidInput(message("input.too_large", size=MAX_SPEC_BYTES // 1024), field="urls")
+    return [_fit_magnet(clean_link(url)) for url in urls]
 
 
 def _fit_magnet(url: str) -> str:

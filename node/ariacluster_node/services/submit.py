@@ -4,8 +4,10 @@ be outdated: its delivery and duplicates are decided when the log entry is appli
 
 import asyncio
 import hashlib
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from secrets import token_hex
 from typing import Any
 
@@ -41,7 +43,10 @@ from ariacluster_node.services.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.services.uploads import Documents
 
 CHUNK_SIZE = 200
-"""Tasks validated before the event loop continues with other work: about 2 ms."""
+"""Task ids that are made at a time."""
+
+TURN_S = 0.002
+"""Seconds of validation before the event loop continues with other work."""
 
 MAX_REQUEST_BYTES = 16 * 1024 * 1024
 """Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
@@ -61,6 +66,9 @@ COPY_PLACEHOLDER = "http://copy.invalid/"
 NOTHING = TaskSpec(urls=())
 
 FIXED_IN_COPIES = ("out", "dir", "checksum", "node", "deliver_to", "copies")
+
+_Wanted = TaskCreate | Callable[[], TaskCreate] | InvalidInput
+"""A task of a batch. Those of a list are made one at a time, because each has a copy of the defaults."""
 
 
 class Submissions:
@@ -118,12 +126,12 @@ class Submissions:
             raise InvalidInput("input.links_in_defaults", field="defaults")
         entries, problems = await asyncio.to_thread(input_file.read, request.text, MAX_BATCH)
         broken = {problem.entry or -problem.line: problem for problem in reversed(problems)}
-        wanted: list[tuple[int, TaskCreate | InvalidInput]] = []
+        wanted: list[tuple[int, _Wanted]] = []
         for entry in entries:
             if (problem := broken.pop(entry.line, None)) is not None:
                 wanted.append((entry.line, InvalidInput(problem.message, field="text")))
             else:
-                wanted.append((entry.line, entry.to_task(defaults)))
+                wanted.append((entry.line, partial(entry.to_task, defaults)))
         wanted += [(problem.line, InvalidInput(problem.message, field="text")) for problem in broken.values()]
         wanted.sort(key=lambda item: item[0])
         if not wanted:
@@ -153,7 +161,7 @@ class Submissions:
 
     async def _submit_batch(
         self,
-        wanted: Sequence[tuple[int, TaskCreate | InvalidInput]],
+        wanted: Sequence[tuple[int, _Wanted]],
         key: str | None,
         *,
         field: str,
@@ -166,14 +174,18 @@ class Submissions:
         submits: list[Submit] = []
         places: list[int] = []
         room, budget = MAX_REQUEST_BYTES, ResponseBudget()
-        for position, (line, create) in enumerate(wanted):
-            if position % CHUNK_SIZE == 0:
+        turn_ends = 0.0
+        for position, (line, item) in enumerate(wanted):
+            if time.perf_counter() > turn_ends:
                 await asyncio.sleep(0)
+                turn_ends = time.perf_counter() + TURN_S
+            if position % CHUNK_SIZE == 0:
                 ids = _ids(CHUNK_SIZE)
             task_id = ids[position % CHUNK_SIZE] if key is None else self._id_of(f"{key}\n{position}")
             try:
-                if isinstance(create, InvalidInput):
-                    raise create
+                if isinstance(item, InvalidInput):
+                    raise item
+                create = item if isinstance(item, TaskCreate) else item()
                 spec = await self._with_document(create) or self._spec(create)
                 submits.append(self._command(task_id, spec, create, key))
             except AriaClusterError as error:

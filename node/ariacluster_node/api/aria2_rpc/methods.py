@@ -308,11 +308,11 @@ class Aria2Methods:
         if file_number > 1:
             raise RpcError("fileIndex is out of range")
         old = list(self._services.submissions.request_of(task).urls)
-        kept = list(old)
+        kept, shown = list(old), [redact_url(one) for one in old]
         for url in remove:
-            shown = [redact_url(one) for one in kept]
             if url in kept or url in shown:
-                del kept[(kept if url in kept else shown).index(url)]
+                place = (kept if url in kept else shown).index(url)
+                del kept[place], shown[place]
         new = [url for url in add if isinstance(url, str) and _is_url(url)]
         place = len(kept) if position is None else max(0, position)
         urls = [*kept[:place], *new, *kept[place:]]

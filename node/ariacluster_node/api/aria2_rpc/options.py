@@ -10,7 +10,7 @@ from ariacluster.domain.aria2_options import ALLOWED, SELECT_FILE, parse_ranges
 from ariacluster.domain.credentials import display_option
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.domain.task_validation import shorten_trackers
+from ariacluster.domain.task_validation import MAX_RAW_CHARS, shorten_trackers
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
 
 ROOT = "/downloads"
@@ -82,6 +82,8 @@ def normalized(options: Mapping[str, Any], known: Mapping[str, OptionValue]) -> 
         if check is None:
             continue
         try:
+            if len(str(value)) > MAX_RAW_CHARS:
+                raise ValueError
             if isinstance(value, str):
                 result[name] = check.normalize(value)
             elif isinstance(value, list) and name in ("header", "index-out"):
