@@ -7,6 +7,7 @@ import faulthandler
 import gc
 import os
 import resource
+import select
 import signal
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -137,7 +138,9 @@ async def exit_if_loop_hangs() -> None:
         silent = 0
         while not ended.wait(WATCHDOG_INTERVAL_S):
             signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
-            silent = 0 if answered.is_set() else silent + WATCHDOG_INTERVAL_S
+            # After Ctrl-S in the terminal, or behind a pager, the loop only waits until its log line is read.
+            is_output_paused = not select.select([], [2], [], 0)[1]
+            silent = 0 if answered.is_set() or is_output_paused else silent + WATCHDOG_INTERVAL_S
             if silent >= HANG_S:
                 os.write(2, b"The event loop hangs.\n")
                 faulthandler.dump_traceback(2)

@@ -90,6 +90,37 @@ async def test_hung_node_exits_with_a_traceback_and_a_stopped_one_does_not(tmp_p
         group.create_task(hang(signal.SIGUSR2, "backtrack_forever"))
 
 
+async def test_response_that_is_not_utf8_leaves_aria2_running(tmp_path: Path) -> None:
+    response = "HTTP/1.1 200 OK\r\nTransfer-Encoding: \udcff\r\n\r\n"
+    async with origin.responding(response) as url, nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        task = await add(node, url=url)
+        await shown(node, f"/tasks/{task['id']}", "Transfer encoding \ufffd")
+        assert "aria2 exited" not in await node.process.text()
+
+
+PAUSED_TERMINAL = """
+import asyncio, os, pty, termios, threading
+from ariacluster_node import lifecycle
+
+async def main():
+    async with lifecycle.background_tasks(lifecycle.exit_if_loop_hangs()):
+        await asyncio.sleep(0)
+        termios.tcflow(2, termios.TCOOFF)
+        threading.Timer(2, termios.tcflow, (2, termios.TCOON)).start()
+        os.write(2, b"log line")
+
+lifecycle.HANG_S, lifecycle.WATCHDOG_INTERVAL_S = 1, 0.1
+os.dup2(pty.openpty()[1], 2)
+asyncio.run(main())
+"""
+
+
+async def test_watchdog_waits_for_a_paused_terminal() -> None:
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", PAUSED_TERMINAL)
+    assert await process.wait() == 0
+
+
 def web_seeded(seed: str, name: str, paths: list[list[bytes]]) -> str:
     """Return a torrent in base64 with a file of one byte at each path."""
     files: list[torrent.Bencodable] = [{"length": 1, "path": list(path)} for path in paths]

@@ -278,7 +278,7 @@ async def responding(response: str) -> AsyncIterator[str]:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             await reader.readuntil(b"\r\n\r\n")
-            writer.write(response.encode())
+            writer.write(response.encode(errors="surrogateescape"))
 
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/get"

@@ -4,7 +4,7 @@ import asyncio
 import binascii
 import itertools
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 import aiohttp
 import msgspec
@@ -31,6 +31,8 @@ _CLOSE_S = 0.5
 """A hanging aria2c does not complete the closing handshake."""
 
 DOWN = "engine.restarting"
+
+_Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[Literal[False]]"
 
 
 class Refused(Exception):
@@ -67,7 +69,7 @@ class _Message(msgspec.Struct):
 class Rpc:
     """An open connection. It does not reconnect; `closed` is set when it ends."""
 
-    def __init__(self, session: aiohttp.ClientSession, socket: aiohttp.ClientWebSocketResponse, secret: str) -> None:
+    def __init__(self, session: aiohttp.ClientSession, socket: _Socket, secret: str) -> None:
         self.closed = asyncio.Event()
         self.before_answer: Callable[[], None] = lambda: None
         self.on_event: Callable[[str, str], None] = lambda method, gid: None
@@ -142,7 +144,7 @@ class Rpc:
                 headers={"Content-Length": str(length)},
                 timeout=timeout,
             ) as response:
-                answer = msgspec.json.decode(await response.read(), type=_Message)
+                answer = _decode(await response.read())
         except TimeoutError:
             raise Unavailable(message("engine.upload_timeout", seconds=f"{UPLOAD_S:g}")) from None
         except (aiohttp.ClientError, ConnectionError, msgspec.MsgspecError):
@@ -175,11 +177,10 @@ class Rpc:
             self._waiting.pop(number, None)
 
     async def _read(self) -> None:
-        decoder = msgspec.json.Decoder(_Message)
         try:
             async for frame in self._socket:
                 if frame.type is aiohttp.WSMsgType.TEXT:
-                    self._handle_message(decoder.decode(frame.data))
+                    self._handle_message(_decode(frame.data))
         except (aiohttp.ClientError, ConnectionError, msgspec.MsgspecError) as error:
             log.warning("aria2 connection lost", error=type(error).__name__)
         finally:
@@ -206,12 +207,18 @@ class Rpc:
                 answer.set_exception(Unavailable(DOWN))
 
 
-async def _connect(session: aiohttp.ClientSession, port: int) -> aiohttp.ClientWebSocketResponse:
+def _decode(data: bytes) -> _Message:
+    """Decode a message. aria2 quotes headers and file names as they are, so it may not be valid UTF-8."""
+    return msgspec.json.decode(data.decode(errors="replace"), type=_Message)
+
+
+async def _connect(session: aiohttp.ClientSession, port: int) -> _Socket:
     """Try IPv4 and IPv6: some builds listen only on [::1] if the machine has no other IPv4 address than loopback."""
     for host in _LOOPBACKS:
         try:
             return await session.ws_connect(
                 f"ws://{host}:{port}/jsonrpc",
+                decode_text=False,
                 max_msg_size=0,  # our aria2c is trusted, and a list of 10,000 downloads has megabytes
                 timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
             )
