@@ -46,7 +46,7 @@ async def test_starting_node_decides_with_the_current_table(tmp_path: Path) -> N
         paused = (await one.post("/tasks", task("paused")))[1]["id"]
 
         await late.start("--no-mdns")
-        named, default, ruled, unknown, batch, added, pause_all, uris = await asyncio.gather(
+        named, default, ruled, unknown, batch, added, pause_all, uris, queue = await asyncio.gather(
             first_answer(lambda: late.post("/tasks", task("named", deliver_to="node2"))),
             first_answer(lambda: late.post("/tasks", task("default"))),
             first_answer(lambda: late.post("/tasks", task("ruled", tags={"kind": "film"}))),
@@ -55,12 +55,14 @@ async def test_starting_node_decides_with_the_current_table(tmp_path: Path) -> N
             first_answer(lambda: rpc(late, "addUri", [server.url("/bytes/10/added")], {"pause": "true"})),
             first_answer(lambda: rpc(late, "pauseAll")),
             first_answer(lambda: rpc(late, "getUris", paused)),
+            first_answer(lambda: rpc(late, "tellWaiting", 0, 100, ["gid"])),
         )
 
         assert [body.get("deliver_to") for _, body in (named, default, ruled)] == ["node2", "node1", "node2"]
         assert (unknown[0], unknown[1]["field"]) == (400, "deliver_to")
         assert batch[1]["accepted"] == 1
         assert (added[0], pause_all[0], uris[0]) == (200, 200, 200)
+        assert {"gid": paused} in queue[1]["result"]
         _, from_rpc = await one.get(f"/tasks/{added[1]['result']}")
         assert (from_rpc["dir"], from_rpc["deliver_to"]) == ("films", "node1")
         assert (await one.get(f"/tasks/{waiting}"))[1]["status"] == "paused"

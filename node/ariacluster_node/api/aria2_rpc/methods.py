@@ -178,8 +178,9 @@ class Aria2Methods:
             if is_write:
                 await self._replica.sync_for_write()
             elif not await self._replica.try_sync():
-                with suppress(RpcError):
-                    return await method.run(*arguments)
+                if self._replica.ready:  # the table of a starting node lacks tasks, and the answer can't say so
+                    with suppress(RpcError):
+                        return await method.run(*arguments)
                 await self._replica.sync()
             self._synced_at = received_at
         return await method.run(*arguments)
