@@ -12,6 +12,7 @@ from xml.parsers import expat
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_validation import DIGESTS, SCHEMES
+from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster.messages import message
 
 V4 = "urn:ietf:params:xml:ns:metalink"
@@ -111,7 +112,8 @@ class _Limits:
         parser.AttlistDeclHandler = self.attribute
         parser.SkippedEntityHandler = self.refuse
         parser.StartElementHandler = self.element
-        parser.Parse(self._data, True)
+        if not parse_in_chunks(parser, self._data):
+            raise _invalid("metalink.entities" if self.has_doctype else "metalink.nested")
 
     def doctype(self, *_: object) -> None:
         self.has_doctype = True

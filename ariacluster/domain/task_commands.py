@@ -47,6 +47,7 @@ from ariacluster.domain.task import (
     TaskSpec,
     TaskState,
     spec_hash,
+    spec_size,
 )
 from ariacluster.messages import message
 
@@ -314,6 +315,8 @@ def _edit(state: StateStore, command: Edit, at: int) -> Outcome:
         return None
     if spec_hash(old) != command.expected_hash or old.urls != new.urls:
         return Refusal("conflict", message("refused.edited", id=command.task))
+    if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
+        return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
     fields: dict[str, Any] = {
         "spec": new,
         "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),

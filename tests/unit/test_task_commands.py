@@ -9,6 +9,7 @@ from ariacluster.domain.commands import (
     Cancel,
     Command,
     Complete,
+    Edit,
     Fail,
     HandoffDone,
     Move,
@@ -32,7 +33,7 @@ from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, Origin, hash_li
 from ariacluster.domain.queue import AGE_MS
 from ariacluster.domain.state import StateStore
 from ariacluster.domain.state_machine import Change, ClusterState
-from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_size
+from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 
 SPEC = TaskSpec(urls=("http://one/f", "https://two:8443/f"), headers=("A: b",), max_attempts=9)
@@ -280,6 +281,8 @@ def test_state_limits_tasks_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
         outcome = task_commands.HANDLERS[Submit](state, Submit(task_id, SPEC), 1)
         assert (outcome is None) is (task_id != "c")
     assert isinstance(outcome, Refusal) and outcome.code == "too_many_tasks"
+    larger = Edit("a", msgspec.structs.replace(SPEC, out="a long name"), spec_hash(SPEC))
+    assert isinstance(task_commands.HANDLERS[Edit](state, larger, 1), Refusal)
     assert state.spec_bytes == 2 * spec_size(SPEC)
     state.drop(state.tasks["a"])
     state.put(msgspec.structs.replace(state.tasks["b"], spec=TaskSpec(urls=("ftp://x/y",))))

@@ -3,7 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
+
+import msgspec
 
 from ariacluster.domain.commands import Cancel, Pause, Refusal, Remove, Resume, Retry
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, by_code
@@ -15,6 +17,7 @@ from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.services.node_actions import NodeActions
 from ariacluster_node.services.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.services.submit import check_expanded
 from ariacluster_node.services.task_actions import TaskActions
 from ariacluster_node.services.task_query import TaskQuery
 
@@ -68,6 +71,7 @@ class Bulk:
         refused: list[BatchItem] = []
         refused_count = 0
         found = await self._task_query.matching(selector)
+        check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
         freed_bytes = self._size_of(found) if request.action == "delete" else 0
         if request.dry_run:
             return BulkResult(done_count=len(found), refused_count=0, done=[], refused=[], freed_bytes=freed_bytes)
@@ -110,7 +114,8 @@ class Bulk:
                 except AriaClusterError as error:
                     if error.status >= 500:  # not about this task
                         raise
-                    return error
+                    # The traceback would keep the data of each refused task in memory.
+                    return by_code(error.code)(error.message, field=error.field, task=error.task)
                 return None
 
         async def run(task_ids: Sequence[str]) -> list[AriaClusterError | None]:

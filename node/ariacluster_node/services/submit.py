@@ -5,9 +5,10 @@ be outdated: its delivery and duplicates are decided when the log entry is appli
 import asyncio
 import hashlib
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
+from itertools import accumulate
 from secrets import token_hex
 from typing import Any
 
@@ -50,6 +51,9 @@ TURN_S = 0.002
 
 MAX_REQUEST_BYTES = 16 * 1024 * 1024
 """Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
+
+MAX_EXPANDED_BYTES = 2 * MAX_REQUEST_BYTES
+"""Limit of a request if what it says about all its tasks were repeated for each: the size of the largest batch."""
 
 SHORT_ITEM_BYTES = 256
 """Size of a task's result without explanations, at most."""
@@ -125,6 +129,8 @@ class Submissions:
         if any(value is not None for value in (defaults.url, defaults.urls, defaults.torrent, defaults.metalink)):
             raise InvalidInput("input.links_in_defaults", field="defaults")
         entries, problems = await asyncio.to_thread(input_file.read, request.text, MAX_BATCH)
+        shared = len(msgspec.json.encode(defaults))
+        check_expanded((shared + len(msgspec.json.encode(entry._replace(skipped=[]))) for entry in entries), "text")
         broken = {problem.entry or -problem.line: problem for problem in reversed(problems)}
         wanted: list[tuple[int, _Wanted]] = []
         for entry in entries:
@@ -196,10 +202,7 @@ class Submissions:
                 continue
             room -= spec_size(spec)
             if room < 0:
-                raise PayloadTooLarge(
-                    message("request.large_tasks", size=format_size(MAX_REQUEST_BYTES)),
-                    field=field,
-                )
+                raise _too_large(field)
             places.append(position)
             results.append(BatchItem(id=task_id, line=line))
         refused = 0
@@ -326,6 +329,16 @@ class Submissions:
         clusters = (membership.cluster_id if membership else "", *table.merged_clusters)
         ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
         return next((known for known in ids if known in table.tasks or known in table.removed_ids), ids[0])
+
+
+def check_expanded(sizes: Iterable[int], field: str) -> None:
+    """Raise `PayloadTooLarge` if a request says too much about too many tasks. `sizes`: the bytes that apply to each task."""
+    if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
+        raise _too_large(field)
+
+
+def _too_large(field: str) -> PayloadTooLarge:
+    return PayloadTooLarge(message("request.large_tasks", size=format_size(MAX_REQUEST_BYTES)), field=field)
 
 
 def _within_budget(result: BatchResult) -> BatchResult:

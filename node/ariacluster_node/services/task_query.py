@@ -40,6 +40,9 @@ CACHE_SIZE = 4
 CACHE_S = 1.0
 """Seconds a result sorted by speed or progress is reused, although every status report changes it."""
 
+MAX_WORDS = 50
+"""Different words of a search. Each takes a pass over all tasks."""
+
 
 class FileSelector(NamedTuple):
     """Conditions on the files of a completed task. `nodes`: ids, one of which must have stored them."""
@@ -61,10 +64,10 @@ class TaskSelector(NamedTuple):
     """Conditions that a task must all meet. `node` is an id, `q` has case-folded words; a tag with the value None matches any
     value."""
 
-    ids: tuple[str, ...] = ()
+    ids: frozenset[str] = frozenset()
     states: frozenset[TaskState] = frozenset()
     node: str | None = None
-    tags: tuple[tuple[str, str | None], ...] = ()
+    tags: frozenset[tuple[str, str | None]] = frozenset()
     q: str = ""
     files: FileSelector | None = None
 
@@ -126,11 +129,11 @@ class TaskQuery:
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
         return TaskSelector(
-            ids=tuple(one.lower() for one in request.ids),
+            ids=frozenset(one.lower() for one in request.ids),
             states=frozenset(map(_state, request.state)),
             node=self._members.find(request.node).id if request.node is not None else None,
-            tags=tuple(map(_tag, request.tag)),
-            q=request.q.casefold(),
+            tags=frozenset(map(_tag, request.tag)),
+            q=_words(request.q),
             files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
         )
 
@@ -281,7 +284,7 @@ class TaskQuery:
     def _filter_part(self, selector: TaskSelector, part: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
         table = self._replica.table
         order, tasks = table.order, table.tasks
-        for word in set(selector.q.split()):  # a pass per word is much faster than `all` per task
+        for word in selector.q.split():  # a pass per word is much faster than `all` per task
             part = [seq for seq in part if word in texts.get(seq, "")]
         if not (selector.states or selector.node or selector.tags or selector.ids or selector.files):
             return part
@@ -301,6 +304,14 @@ def _state(state: str) -> TaskState:
     except ValueError:
         valid = ", ".join(TaskState)
         raise InvalidInput(message("request.state", name=repr(state), valid=valid), field="state") from None
+
+
+def _words(text: str) -> str:
+    """Return each word of a search once, case-folded."""
+    words = dict.fromkeys(text.casefold().split())
+    if len(words) > MAX_WORDS:
+        raise InvalidInput(message("request.many_words", most=MAX_WORDS), field="q")
+    return " ".join(words)
 
 
 def _tag(text: str) -> tuple[str, str | None]:

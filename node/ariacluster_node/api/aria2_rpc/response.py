@@ -1,4 +1,4 @@
-"""Run the calls of one HTTP request or WebSocket message, and write their results within one budget of calls and bytes."""
+"""Run the calls of a request or WebSocket message, and write their results, within a budget of calls, bytes and time."""
 
 import asyncio
 import time
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster_node.api.aria2_rpc.methods import MULTICALL, Aria2Methods, Call, Caller
+from ariacluster_node.api.aria2_rpc.methods import MULTICALL, READING, Aria2Methods, Call, Caller
 from ariacluster_node.api.aria2_rpc.parameters import URIS, RpcError, check_parameters
 from ariacluster_node.api.aria2_rpc.status import LazyList
 
@@ -15,6 +15,10 @@ MAX_CALLS = 10_000
 
 MAX_BYTES = 16 * 1024 * 1024
 """Size limit of a response."""
+
+MAX_WORK_S = 2.0
+"""Processor time for calls that change nothing, after which no further call starts. A short result may be costly, such as the
+error for a part of a GID."""
 
 RESERVED_BYTES = 320
 """Part of the budget that is set aside for each call, so that there is room for its error."""
@@ -60,6 +64,9 @@ class Response:
         self._reserved = 0
         """Bytes that count in addition to the body."""
         self._refusal = ""
+        self._work_s = 0.0
+        self._paused_s = 0.0
+        """Processor time that others used during pauses."""
         self._turn_began = time.monotonic()
 
     def reserve(self, calls: int, extra_bytes: int = 0) -> None:
@@ -78,12 +85,23 @@ class Response:
             if call.name == MULTICALL:
                 await self._add_multicall(call)
             else:
-                self._count_calls(self._methods.cost_of(call.name) - 1)
-                await self._add_value(await self._methods.call(call, self._caller))
+                await self._add_call(call)
             self.body += around[1]
         except RpcError:
             del self.body[start:]
             raise
+
+    async def _add_call(self, call: Call) -> None:
+        if self._work_s > MAX_WORK_S:
+            raise RpcError(TOO_MANY_CALLS)
+        self._count_calls(self._methods.cost_of(call.name) - 1)
+        began, has_changed = time.thread_time() - self._paused_s, False
+        try:
+            await self._add_value(await self._methods.call(call, self._caller))
+            has_changed = not call.name.startswith(READING)
+        finally:
+            if not has_changed:
+                self._work_s += time.thread_time() - self._paused_s - began
 
     async def _add_multicall(self, call: Call) -> None:
         """Write each result in a list, or the error as a struct."""
@@ -142,7 +160,9 @@ class Response:
 
     async def _pause(self) -> None:
         if time.monotonic() - self._turn_began > TURN_S:
+            began = time.thread_time()
             await asyncio.sleep(0)
+            self._paused_s += time.thread_time() - began
             self._turn_began = time.monotonic()
 
 

@@ -23,6 +23,9 @@ PIECE_LENGTH = 1024 * 1024
 METADATA_PIECE_LENGTH = 16 * 1024
 """Piece length of a magnet link's metadata (BEP 9)."""
 
+MAX_PIECES = 2**23
+"""Limit of a bitfield that is made from a number, which another node has reported."""
+
 STATUSES = {
     TaskState.PENDING: "waiting",
     TaskState.QUEUED: "waiting",
@@ -85,7 +88,7 @@ def status_of(
         files = LazyList(lambda: _files(task, total, completed, torrent, live))
         # Most downloads have one file, and a plain list is encoded faster.
         status["files"] = files if torrent or live or (result and len(result.files) > 1) else list(files)
-    if result is not None:
+    if result is not None and (not wanted or "bitfield" in wanted):
         status["bitfield"] = _full_bitfield(pieces)
     elif live and live.pieces:
         status["bitfield"] = live.pieces
@@ -93,7 +96,8 @@ def status_of(
         status["infoHash"] = info_hash
         status["numSeeders"] = str(live.seeders if live and active else 0)
         status["seeder"] = _flag(result is not None)
-        status["bittorrent"] = _bittorrent(task, torrent)
+        if not wanted or "bittorrent" in wanted:
+            status["bittorrent"] = _bittorrent(task, torrent)
     if task.state in (TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED):
         code, status["errorMessage"] = _error(task)
         status["errorCode"] = str(code)
@@ -124,7 +128,7 @@ def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | 
 
 def _full_bitfield(pieces: int) -> str:
     """Return the bitfield of a complete download in hex: a bit per piece, the highest bit first, padded to bytes."""
-    whole, rest = divmod(pieces, 8)
+    whole, rest = divmod(min(pieces, MAX_PIECES), 8)
     return "ff" * whole + (f"{0xFF00 >> rest & 0xFF:02x}" if rest else "")
 
 

@@ -8,6 +8,7 @@ import xmlrpc.client
 from typing import Any
 from xml.parsers import expat
 
+from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster_node.api.aria2_rpc.methods import Call
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
 from ariacluster_node.api.aria2_rpc.response import Response, Syntax
@@ -82,7 +83,8 @@ def parse_call(body: bytes) -> Call:
     parser.CharacterDataHandler = unmarshaller.data
     parser.StartDoctypeDeclHandler = refuse
     try:
-        parser.Parse(body, True)
+        if not parse_in_chunks(parser, body):
+            raise InvalidXml
         parameters, method = unmarshaller.close(), unmarshaller.getmethodname()
     except (expat.ExpatError, xmlrpc.client.Error, ValueError, TypeError, LookupError, ArithmeticError):
         raise InvalidXml from None
