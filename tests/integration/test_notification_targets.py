@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import psutil
 import pytest
@@ -142,3 +143,18 @@ async def test_redirect_of_a_target_gives_the_node_no_orders(node: Node, scheme:
     async with Target([moved.encode()]).serving() as target:
         status = await notify(node, f"{scheme}://{target.address}/hook")
     assert ((await node.get(f"/tasks/{task['id']}"))[1]["status"], status) == ("paused", 409)
+
+
+async def test_proxy_on_this_machine_is_used_for_other_machines_only(tmp_path: Path) -> None:
+    async with Target([OK]).serving() as proxy:
+        env = {"http_proxy": f"http://{proxy.address}", "no_proxy": "127.0.0.1"}
+        async with nodes.cluster(tmp_path, 1, env=env, arguments=["--no-allow-local"]) as cluster:
+            [node] = cluster.nodes
+            moved = b"HTTP/1.1 307 Moved\r\nLocation: http://localhost:9/\r\nContent-Length: 0\r\n\r\n"
+            for scheme in ("http", "json"):
+                assert await notify(node, f"{scheme}://hook.invalid/") == 200
+                for local in ("127.0.0.2:9", proxy.address):
+                    assert await notify(node, f"{scheme}://{local}/") == 409
+                proxy.answers.insert(0, moved)
+                assert await notify(node, f"{scheme}://hook.invalid/") == 409
+    assert [head.split()[1] for head, _ in proxy.requests] == 4 * ["http://hook.invalid/"]

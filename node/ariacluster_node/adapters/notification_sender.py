@@ -25,7 +25,7 @@ from yarl import URL
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.messages import message
-from ariacluster.protocol.allowed_networks import is_local
+from ariacluster.protocol.allowed_networks import is_local, is_own_name
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.child_environment import child_environment
 from ariacluster_node.ports.network import SendMessage
@@ -91,8 +91,41 @@ async def _end(process: asyncio.subprocess.Process) -> None:
     await process.wait()
 
 
-async def _post(url: str, text: str) -> bool:
+class _LocalGuard:
+    """Keeps the messages, which are sent one by one, away from this machine. `has_refused`: it has stopped one."""
+
+    def __init__(self, *, allow_local: bool) -> None:
+        self.has_refused = self._is_proxied = False
+        self._allow_local = allow_local
+        sys.addaudithook(self._check_connection)
+
+    def reset(self) -> None:
+        self.has_refused = self._is_proxied = False
+
+    def check_request(self, host: str, *, is_proxied: bool) -> None:
+        """Call this before each HTTP request. The node's proxy may run on this machine, and looks up names itself."""
+        self._is_proxied = is_proxied
+        if is_proxied and (is_own_name(host) or is_local(host.rstrip("."))):
+            self._refuse()
+
+    def _check_connection(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Check each connection, so that neither redirects nor DNS lead to this machine."""
+        if event == "socket.connect" and not self._is_proxied and is_local(arguments[1][0]):
+            self._refuse()
+
+    def _refuse(self) -> None:
+        if not self._allow_local:
+            self.has_refused = True
+            raise PermissionError
+
+
+async def _post(url: str, text: str, local: _LocalGuard) -> bool:
     """Post the text to exactly this URL, in the format of Apprise's `json://`. Return whether it was accepted."""
+
+    async def check(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+        local.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
+        return await send(request)
+
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
     tls = ssl.create_default_context()
     tls.load_verify_locations(os.environ.get("REQUESTS_CA_BUNDLE") or certifi.where())  # as Apprise does
@@ -103,7 +136,9 @@ async def _post(url: str, text: str) -> bool:
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
     async with (
         # `trust_env` is for the proxies: `child_environment` has no `.netrc`.
-        aiohttp.ClientSession(trust_env=True, auto_decompress=False, requote_redirect_url=False) as session,
+        aiohttp.ClientSession(
+            trust_env=True, auto_decompress=False, requote_redirect_url=False, middlewares=[check]
+        ) as session,
         session.post(target.with_user(None), json=body, headers=headers, ssl=tls, timeout=WEBHOOK_TIMEOUT) as response,
     ):
         return 200 <= response.status < 300
@@ -113,13 +148,15 @@ class _AppriseGuard:
     """Marks the requests of Apprise as `OUTGOING`, and keeps it from reading the bodies of responses, or more than `left` bytes
     of the rest. It has no options for that."""
 
-    def __init__(self) -> None:
+    def __init__(self, local: _LocalGuard) -> None:
         from requests.adapters import HTTPAdapter
+        from requests.utils import select_proxy
 
         self.left = MAX_RESPONSE_BYTES
         build_response, read_into = HTTPAdapter.build_response, socket.SocketIO.readinto
 
-        def mark(_adapter: HTTPAdapter, request: Any, **_options: Any) -> None:
+        def mark(_adapter: HTTPAdapter, request: Any, *, proxies: Any, **_options: Any) -> None:
+            local.check_request(URL(request.url).raw_host or "", is_proxied=bool(select_proxy(request.url, proxies)))
             request.headers[OUTGOING] = "1"
 
         def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
@@ -143,24 +180,16 @@ class _AppriseGuard:
 def _serve(*, allow_local: bool) -> None:
     import apprise
 
-    refused: list[str] = []
-
-    def refuse_local(event: str, arguments: tuple[Any, ...]) -> None:
-        """Check each connection, so that neither redirects nor DNS lead to this machine."""
-        if event == "socket.connect" and is_local(arguments[1][0]):
-            refused.append(message("notify.local", flag=ALLOW_LOCAL))
-            raise PermissionError
-
     def deliver(url: str, text: str) -> bool:
         if url.startswith(("http://", "https://")):
-            return asyncio.run(_post(url, text))
+            return asyncio.run(_post(url, text, local))
         targets = apprise.Apprise()
         if not targets.add([url]):  # in a list, or Apprise would split it at commas
             raise ValueError
         return bool(targets.notify(text, title=TITLE, body_format=apprise.NotifyFormat.TEXT))
 
     def send(url: str, text: str) -> str:
-        refused.clear()
+        local.reset()
         guard.left = MAX_RESPONSE_BYTES
         try:
             if deliver(url, text):
@@ -169,12 +198,11 @@ def _serve(*, allow_local: bool) -> None:
             pass
         except ValueError:
             return "notify.incomplete"
-        return refused[0] if refused else "notify.unreachable"
+        return message("notify.local", flag=ALLOW_LOCAL) if local.has_refused else "notify.unreachable"
 
-    guard = _AppriseGuard()
+    local = _LocalGuard(allow_local=allow_local)
+    guard = _AppriseGuard(local)
     logging.disable()  # Apprise logs parts of URLs
-    if not allow_local:
-        sys.addaudithook(refuse_local)
     apprise.Apprise("json://localhost")  # loads the plugins, which takes most of the time
     os.write(1, b'""\n')
     for line in sys.stdin:
