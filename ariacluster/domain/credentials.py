@@ -27,12 +27,13 @@ _ENCRYPTED = re.compile(MARK + "[A-Za-z0-9_-]{14,}+")
 
 _URL_IN_TEXT = re.compile(r'\b[A-Za-z][A-Za-z0-9+.-]{0,15}:(?://|\?)[^\s"\\]+')
 
-_LOGIN = re.compile(r"\A((?:[A-Za-z][A-Za-z0-9+.-]*+:)?//|)([^/?#]*)@")
+_LOGIN = re.compile(r"\A(\s*+(?:[A-Za-z][A-Za-z0-9+.-]*+:)?//|)([^/?#]*)@")
 
 _LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z]++://)?)([^/]*)@")
 """aria2 also accepts proxies without a scheme."""
 
-_QUERY_FIELD = re.compile(r"(?<=[?&;])([^=&;#?]++)=([^&;#]+)")
+_QUERY_FIELD = re.compile(r"(?<=[?&;#])(?:([^=&;#?]++)=([^&;#]+)|[^&;#?]++)")
+"""A field of a query or fragment. It may have no name."""
 
 _SECRET_NAME = re.compile("token|sig|key|pass|pwd|auth|secret|cred|session|policy", re.IGNORECASE)
 """Parts of the names of query fields in signed links."""
@@ -61,7 +62,7 @@ ROUTE_HEADERS = frozenset({"host", "forwarded", "x-forwarded-host"})
 
 
 def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
-    if not (spec.headers or spec.options) and not any("@" in url or "?" in url for url in spec.urls):
+    if not (spec.headers or spec.options) and not any(map(_may_have_secrets, spec.urls)):
         return spec  # the common case
     urls = tuple(_url(url, change) for url in spec.urls)
     headers = tuple(_header(header, change) for header in spec.headers)
@@ -69,6 +70,10 @@ def _map_named_secrets(spec: TaskSpec, change: NamedChange) -> TaskSpec:
     if urls == spec.urls and headers == spec.headers and options == spec.options:
         return spec
     return msgspec.structs.replace(spec, urls=urls, headers=headers, options=options)
+
+
+def _may_have_secrets(url: str) -> bool:
+    return "@" in url or "?" in url or "#" in url
 
 
 def _option(key: str, value: str, change: NamedChange) -> str:
@@ -97,6 +102,8 @@ def _header(header: str, change: NamedChange) -> str:
 def _url(url: str, change: NamedChange, owner: str = "the link", *, is_nested: bool = False) -> str:
     def field(found: re.Match[str]) -> str:
         name, value = found.groups()
+        if name is None:
+            return change(f"token of {owner}", found[0]) if _is_token(decoded(found[0])) else found[0]
         if name in ("xt", "dn"):  # of a magnet link
             return found[0]
         if name.partition(".")[0] == "tr" and not is_nested:
@@ -104,10 +111,16 @@ def _url(url: str, change: NamedChange, owner: str = "the link", *, is_nested: b
         is_secret = _SECRET_NAME.search(name) or _is_token(decoded(value)) or (not is_nested and _wraps_secret(value))
         return f"{name}={change(f'token of {owner}', value)}" if is_secret else found[0]
 
-    start, mark, query = url.partition("?")
+    start, fields = _split_at_fields(url)
     if "@" in start and not lower(start).startswith("magnet:"):
         start = _login(start, change, owner, _LOGIN)
-    return start + _QUERY_FIELD.sub(field, mark + query) if query else start + mark
+    return start + _QUERY_FIELD.sub(field, fields)
+
+
+def _split_at_fields(url: str) -> tuple[str, str]:
+    """Split the link before its query or fragment."""
+    start = url.partition("?")[0].partition("#")[0]
+    return start, url[len(start) :]
 
 
 def _login(url: str, change: NamedChange, owner: str, pattern: re.Pattern[str]) -> str:
@@ -181,7 +194,7 @@ def display_option(option: str, value: str) -> str:
 
 def redact_url(url: str) -> str:
     """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
-    return _url(url, _hide) if "@" in url or "?" in url else url
+    return _url(url, _hide) if _may_have_secrets(url) else url
 
 
 def redact_tracker(url: str) -> str:
@@ -243,9 +256,9 @@ def public_options(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def public_link(url: str) -> str:
-    """Return the link as a referer for any server: without login and query if it has secrets. Servers that check the referer
-    need only the site."""
-    return _LOGIN.sub(r"\1", url.partition("?")[0]) if secret_fields(TaskSpec(urls=(url,))) else url
+    """Return the link as a referer for any server: without login, query and fragment if it has secrets. Servers that check
+    the referer need only the site."""
+    return _LOGIN.sub(r"\1", _split_at_fields(url)[0]) if secret_fields(TaskSpec(urls=(url,))) else url
 
 
 def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
