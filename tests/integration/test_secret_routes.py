@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,9 @@ PROXY = "http://thief.invalid:3128"
 
 WITH_SECRET: dict[str, dict[str, Any]] = {
     "token": {"url": f"{LINK}?token={SECRET}"},
+    "token in the fragment": {"url": f"{LINK}#access_token={SECRET}"},
+    "token without a name": {"url": f"{LINK}?{SECRET}"},
+    "referer after a space": {"url": LINK, "options": {"referer": f" http://ada:{SECRET}@origin.invalid/"}},
     "token as user": {"url": f"http://{SECRET}@origin.invalid/file"},
     "password": {"url": f"http://ada:{SECRET}@origin.invalid/file"},
     "passkey": {"url": f"{MAGNET}&tr={quote(TRACKER, safe='')}"},
@@ -157,3 +161,60 @@ async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: 
         await until(lambda: site.seen.get("/bytes/100/announce"), "the tracker is asked", timeout=60)
         await node.call("DELETE", f"/tasks/{task}")
         assert site.seen["/bytes/100/announce"][0].get("Cookie") == "_=1"
+
+
+@pytest.mark.parametrize("way", ["proxy", "port", "same server", "earlier"])
+async def test_cookie_that_a_login_got_reaches_no_other_task(tmp_path: Path, way: str) -> None:
+    async with origin.serving() as site, origin.serving() as thief, nodes.cluster(tmp_path, 1) as cluster:
+        [node], path = cluster.nodes, "/bytes/100/stolen"
+        server = site if way == "same server" else thief
+        body: dict[str, Any] = {"url": server.url(path, knock=1), "max_attempts": 1}
+        if way in ("proxy", "earlier"):
+            body |= {"url": site.url(path, knock=1), "options": {"all-proxy": thief.url("")}}
+        if way == "earlier":  # it starts before there are cookies, and is redirected until there are some
+            thief.expire("/wait", to="http://thief.invalid/wait?delay=1")
+            stealing = await submit(node, **body | {"url": "http://thief.invalid/wait"})
+            await until(lambda: thief.requests["/wait"], "the download has begun", timeout=30)
+        login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=[f"X-Token: {SECRET}"])
+        assert (await cluster.finished([login]))[0]["status"] == "completed"
+        thief.expire("/wait", to=site.url(path))
+        await cluster.finished([stealing if way == "earlier" else await submit(node, **body)])
+        sent = [value for headers in server.seen[path] for value in headers.values()]
+        assert sent and not any("c0=" in value for value in sent)
+
+
+async def test_proxy_cannot_wait_in_a_tunnel_for_the_cookie_of_a_login(tmp_path: Path) -> None:
+    heads: list[bytes] = []
+    has_cookie = asyncio.Event()
+
+    async def proxy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+            heads.append(await reader.readuntil(b"\r\n\r\n"))
+            if heads[-1].startswith(b"CONNECT"):
+                await has_cookie.wait()
+                writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+                heads.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+
+    async with (
+        origin.serving() as site,
+        await asyncio.start_server(proxy, "127.0.0.1") as thief,
+        nodes.cluster(tmp_path, 1) as cluster,
+    ):
+        [node] = cluster.nodes
+        options = {"all-proxy": f"127.0.0.1:{thief.sockets[0].getsockname()[1]}", "proxy-method": "tunnel"}
+        stealing = await submit(node, url=site.url("/stolen"), options=options, max_attempts=1)
+        await until(lambda: any(head.startswith(b"CONNECT") for head in heads), "the tunnel is requested", timeout=30)
+        login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=[f"X-Token: {SECRET}"])
+        await cluster.finished([login])
+        has_cookie.set()
+        await cluster.finished([stealing])
+    assert b"GET /stolen" in b"".join(heads) and b"c0=" not in b"".join(heads)
+
+
+async def test_tasks_with_one_login_get_the_cookie_of_their_redirect(cluster: Cluster, node: Node) -> None:
+    async with origin.serving() as site:
+        for number in range(2):
+            url = site.url(f"/bytes/100/{number}", knock=1, token=f"{SECRET}{number}").replace("127.0.0.1", "localhost")
+            [task] = await cluster.finished([await submit(node, url=url, headers=[f"X-Token: {SECRET}"])])
+            assert task["status"] == "completed"

@@ -331,7 +331,10 @@ class Aria2Downloader:
                 # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
                 if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
                     continue
-                if has_failed and (better := workarounds.behind_mirrors(job, self._responses, refusal)):
+                if refusal and refusal.for_cookies:
+                    if better := workarounds.without_cookies(job, fold(gid, family), response):
+                        jobs[gid] = better
+                elif has_failed and (better := workarounds.behind_mirrors(job, self._responses, refusal)):
                     if all(entry.status in _ENDED for entry in family):
                         jobs[gid] = better
                     else:  # wait for the redirects of the other files, so that one restart is enough
@@ -409,7 +412,7 @@ class Aria2Downloader:
     def _on_start(self, aria2: Aria2Process) -> None:
         self.version = aria2.version
         self._needed_at = time.monotonic()
-        self._responses = aria2.responses
+        self._responses = self._egress.responses = aria2.responses
         self._responses.clock = self._clock
         aria2.rpc.on_event = lambda method, gid: self._notify()
         self._notify()

@@ -13,6 +13,7 @@ import ipaddress
 import re
 import secrets
 import socket
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
@@ -25,9 +26,9 @@ from ariacluster.domain.credentials import is_trusted
 from ariacluster.domain.url_parser import Url, decoded, split
 from ariacluster.protocol.allowed_networks import contains, is_local, is_own_name, is_this_machine
 from ariacluster_node.adapters.aria2 import torrent_padding
-from ariacluster_node.adapters.aria2.download_options import Aria2Job, options_of
+from ariacluster_node.adapters.aria2.download_options import Aria2Job, has_cookie_header, options_of
 from ariacluster_node.adapters.aria2.egress_tunnel import Tunnel
-from ariacluster_node.adapters.aria2.response_log import REFUSED_STATUS
+from ariacluster_node.adapters.aria2.response_log import REFUSED_STATUS, ResponseLog, Visitor, site_of
 
 log = structlog.get_logger()
 
@@ -46,13 +47,24 @@ class Proxy(NamedTuple):
 
 class Route(NamedTuple):
     """`servers`: the only servers that a download with secrets may connect to (`scheme://host:port`); None for any.
-    `proxies`: by scheme. `no_proxy`: aria2's option. `repair_headers`, `local_servers`: see `Aria2Job`."""
+    `proxies`: by scheme. `no_proxy`: aria2's option. `repair_headers`, `local_servers`, `login`: see `Aria2Job`.
+    `shares_cookies`: aria2 adds the cookies of all downloads, so sites that have foreign ones are refused."""
 
     servers: tuple[str, ...] | None = None
     proxies: tuple[tuple[str, Proxy], ...] = ()
     no_proxy: str = ""
     repair_headers: bool = False
     local_servers: tuple[str, ...] = ()
+    login: str = ""
+    shares_cookies: bool = False
+
+    @property
+    def has_own_proxy(self) -> bool:
+        return any(not proxy.of_node for _, proxy in self.proxies)
+
+    def visitor_at(self, target: Url) -> Visitor:
+        proxy = self.proxy_for(target)
+        return Visitor(None if proxy is None or proxy.of_node else proxy, self.login)
 
     def allows(self, target: Url) -> bool:
         if self.servers is None:
@@ -133,9 +145,11 @@ _HOP_HEADERS = re.compile(rb"\r\n(?:proxy-authorization|connection):[^\r]*", re.
 
 
 class Refusal(Exception):
-    """A refused connection. `code`: see `aria2_errors.CAUSES`. `token` marks its response in aria2's log."""
+    """A refused connection. `code`: see `aria2_errors.CAUSES`. `token` marks its response in aria2's log.
+    `for_cookies`: the server would have got those of other downloads."""
 
-    def __init__(self, code: int) -> None:
+    def __init__(self, code: int, *, for_cookies: bool = False) -> None:
+        self.for_cookies = for_cookies
         self.code = code
         self.token = secrets.token_hex(8)
 
@@ -155,10 +169,14 @@ class EgressProxy:
     def __init__(self, lookup: Lookup, *, allow_local: bool = False, proxies: Mapping[str, str] | None = None) -> None:
         self.refusals: dict[str, Refusal] = {}
         """The latest refusal by GID."""
+        self.responses = ResponseLog()
+        """That of the running aria2c, which knows whose cookies it has."""
         self._lookup = lookup
         self._allow_local = allow_local
         self._proxies = proxies or {}
         self._listeners: dict[Route, _Listener] = {}
+        self._exposed: weakref.WeakKeyDictionary[Tunnel, tuple[str, Visitor]] = weakref.WeakKeyDictionary()
+        """Site and visitor of the tunnels in which aria2 sends shared cookies through the proxy of a task."""
         self._padding: web.AppRunner | None = None
         self._opening = asyncio.Lock()
         self._lookups: dict[str, tuple[float, asyncio.Task[list[str]]]] = {}
@@ -185,11 +203,24 @@ class EgressProxy:
         needs_lookup = any("http" in url.scheme and not _address_of(url.host) for url in urls)
         # For a Metalink, aria2 doesn't report that the mirrors are unreachable.
         needs_proxy = job.metalink_mirrors or job.has_secrets or job.padding_seeds or job.repair_headers
-        if self._allow_local and not (needs_lookup or needs_proxy):
-            return options
         route = route_of(job.options, self._proxies)._replace(
-            repair_headers=job.repair_headers, local_servers=job.local_servers
+            repair_headers=job.repair_headers,
+            local_servers=job.local_servers,
+            login=job.login,
+            shares_cookies=not has_cookie_header(options["header"]),
         )
+        if (
+            job.is_torrent
+            and not route.has_own_proxy
+            and not self.responses.has_cookies_for((job.document or job).links)
+        ):
+            # Its owner can't read what it gets with later cookies, and it must not lose its trackers while it seeds.
+            route = route._replace(shares_cookies=False)
+        may_leak_cookies = route.shares_cookies and (self.responses.has_cookies or route.has_own_proxy)
+        if self._allow_local and not (needs_lookup or needs_proxy or may_leak_cookies):
+            for url in urls:
+                self._visit(url.host, route.visitor_at(url))
+            return options
         if job.sends_secrets:
             route = route._replace(servers=tuple(sorted({server_of(split(link)) for link in job.links})))
         proxies = await self._open(route, job.gid, with_padding=bool(job.padding_seeds))
@@ -222,7 +253,7 @@ class EgressProxy:
         self.refusals.pop(gid, None)
         for route, listener in list(self._listeners.items()):
             listener.gids.discard(gid)
-            if not listener.gids and route != Route():
+            if not listener.gids and route._replace(shares_cookies=False) != Route():
                 self._close(route)
 
     async def _open(self, route: Route, gid: str, *, with_padding: bool = False) -> dict[str, str]:
@@ -258,7 +289,7 @@ class EgressProxy:
         target = split(f"{scheme}://{address}" if is_tunnel else address)
         proxy = None if target.host == torrent_padding.HOST else route.proxy_for(target)
         try:
-            server = await self._connect(route, target, proxy)
+            server = await self._connect(route, tunnel, target, proxy)
         except Refusal as refusal:
             if refusal.code == LOCAL_SERVER:
                 log.warning("download from this machine refused", task=gid, host=target.host)
@@ -279,18 +310,32 @@ class EgressProxy:
                 await tunnel.join(server, _forwarded(request, proxy), repair=route.repair_headers and not is_tunnel)
             unless_joined.pop_all()
 
-    async def _connect(self, route: Route, target: Url, proxy: Proxy | None) -> socket.socket:
+    async def _connect(self, route: Route, tunnel: Tunnel, target: Url, proxy: Proxy | None) -> socket.socket:
         """Connect to the target or its proxy. Raises `Refusal`."""
         if target.host == torrent_padding.HOST and self._padding is not None:
             return await self._dial(*self._padding.addresses[0], allow_local=True)
         if not route.allows(target):
             raise Refusal(OTHER_SERVER)
+        if target.scheme != "ftp" or proxy:  # otherwise aria2 doesn't speak HTTP
+            visitor = route.visitor_at(target)
+            if route.shares_cookies and self.responses.has_foreign_cookies(target.host, visitor):
+                raise Refusal(OTHER_SERVER, for_cookies=True)
+            self._visit(target.host, visitor)
+            if route.shares_cookies and visitor.proxy:
+                self._exposed[tunnel] = site_of(target.host), visitor
         if proxy is None:
             is_permitted = route.is_permitted(target) or self._is_ftp_data(route, target)
             return await self._dial(target.host, target.port, allow_local=self._allow_local, is_permitted=is_permitted)
         if not self._allow_local and (is_own_name(target.host) or is_local(target.host.rstrip("."))):
             raise Refusal(LOCAL_SERVER)  # other names are for the proxy to look up
         return await self._dial(proxy.host, proxy.port, allow_local=self._allow_local or proxy.of_node)
+
+    def _visit(self, host: str, visitor: Visitor) -> None:
+        """Note who gets the next cookies of the host. The proxy of another task must not wait for them in an open tunnel."""
+        self.responses.add_visitor(host, visitor)
+        for tunnel, (site, other) in list(self._exposed.items()):
+            if site == site_of(host) and not other.may_read(visitor):
+                tunnel.abort()
 
     def _is_ftp_data(self, route: Route, target: Url) -> bool:
         """Return whether a permitted FTP server has named the target for its data connection."""

@@ -7,11 +7,11 @@ import fcntl
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from ariacluster.domain import error_pages, http_validators
 from ariacluster.domain.pasted_links import clean_link
@@ -23,6 +23,9 @@ MAX_LINE_BYTES = 64 * 1024
 MAX_HEADERS = 200
 MAX_RESPONSES = 20_000
 """Number of responses to keep: more than aria2 has downloads."""
+
+MAX_VISITORS = 3
+"""Visitors to keep for a site. With three, one is foreign to every download."""
 
 PIPE_BYTES = 1024 * 1024
 """aria2 waits when the pipe is full. This is enough for several thousand lines while the node is busy."""
@@ -80,6 +83,17 @@ class Response:
         return self.media_type == "text/html" and not self.disposition
 
 
+class Visitor(NamedTuple):
+    """A download as the owner of the cookies that a server sets. `proxy`: the one that can read them, or None. `login`: see
+    `Aria2Job`."""
+
+    proxy: Hashable
+    login: str
+
+    def may_read(self, other: "Visitor") -> bool:
+        return other.proxy == self.proxy and other.login in ("", self.login)
+
+
 class ResponseLog:
     """Finds the response that began each download.
 
@@ -92,6 +106,8 @@ class ResponseLog:
         """For responses without a Date. None: the time of this machine."""
         self._cookie_sites: dict[str, None] = {}
         """Sites that have set a cookie. aria2 keeps the cookies of all downloads together."""
+        self._visitors: dict[str, set[Visitor]] = {}
+        """By site."""
         self._found: dict[str, Response] = {}
         """By folder, link and token."""
         self._by_connection: dict[bytes, Response] = {}
@@ -109,7 +125,20 @@ class ResponseLog:
 
     def has_cookies_for(self, urls: Sequence[str]) -> bool:
         """Return whether aria2 may have a cookie for one of the links."""
-        return self.has_cookies and any(_site_of(split(url).host) in self._cookie_sites for url in urls)
+        return self.has_cookies and any(site_of(split(url).host) in self._cookie_sites for url in urls)
+
+    def add_visitor(self, host: str, visitor: Visitor) -> None:
+        """Note that the host may set cookies for the visitor."""
+        visitors = self._visitors.pop(site_of(host), set())
+        if len(visitors) < MAX_VISITORS:
+            visitors.add(visitor)
+        _remember(self._visitors, site_of(host), visitors)
+
+    def has_foreign_cookies(self, host: str, visitor: Visitor) -> bool:
+        """Return whether aria2 may have a cookie for the host that came by another proxy, or in return for another login."""
+        site = site_of(host)
+        may_have_any = site in self._cookie_sites or visitor.proxy is not None  # a proxy can wait until they are set
+        return may_have_any and not all(map(visitor.may_read, self._visitors.get(site, ())))
 
     def find(self, folder: Path, urls: Sequence[str], token: str = "") -> Response | None:
         """Return the response of a download; with `token`, the one that ended in this refusal."""
@@ -194,7 +223,7 @@ class ResponseLog:
 
     def _read_response(self, response: Response, status: str, reason: str, fields: dict[bytes, bytes]) -> None:
         if b"set-cookie" in fields:
-            _remember(self._cookie_sites, _site_of(split(response.url).host), None)
+            _remember(self._cookie_sites, site_of(split(response.url).host), None)
         if status == str(REFUSED_STATUS) and reason.isalnum():
             response.is_refused = True
             _remember(self._found, reason, response)
@@ -253,7 +282,7 @@ def _missed_location(response: Response) -> str:
     return clean_link(given) if _MISREAD.match(given) else ""
 
 
-def _site_of(host: str) -> str:
+def site_of(host: str) -> str:
     """Return the widest domain for which the host can set cookies."""
     return ".".join(host.split(".")[-2:])
 

@@ -78,12 +78,21 @@ def hide_shared_cookies(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
 
 def needs_cookies(job: Aria2Job, download: Download, responses: ResponseLog) -> bool:
     """Return whether a mirror or web seed seems to require the cookie that its own redirect has set."""
-    if not (job.hide_cookies and job.document and _is_stuck(job, download)):
+    if job.has_foreign_cookies or not (job.hide_cookies and job.document and _is_stuck(job, download)):
         return False
     return any(
         response.cookie_location and (response.is_page or not response.is_success)
         for response in responses.latest(job.document.links)
     )
+
+
+def without_cookies(job: Aria2Job, download: Download, response: Response | None) -> Aria2Job | None:
+    """Return the job that continues where the egress proxy has refused to pass on the cookies of other downloads. None while
+    a plain download goes on with its other connections."""
+    if download.status == "complete" or (response and download.status != "error"):
+        return None
+    job = replace(job, hide_cookies=True, has_foreign_cookies=True)
+    return (response and _redirected(job, response.location)) or job
 
 
 def _is_stuck(job: Aria2Job, download: Download) -> bool:
@@ -147,8 +156,10 @@ def _after_response(job: Aria2Job, download: Download, response: Response) -> Ar
     redirected = _redirected(job, response.location)
     if redirected and redirected.sends_secrets != job.sends_secrets:  # it leaves its own servers, or returns to them
         return redirected
+    if job.has_foreign_cookies or not job.hide_cookies:
+        return None
     # Continue behind the redirect, because the link may work only once.
-    return _redirected(replace(job, hide_cookies=False), response.cookie_location) if job.hide_cookies else None
+    return _redirected(replace(job, hide_cookies=False), response.cookie_location)
 
 
 def _redirected(job: Aria2Job, url: str) -> Aria2Job | None:
