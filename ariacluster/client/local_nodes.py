@@ -5,8 +5,10 @@ the node's user can read it.
 """
 
 import contextlib
+import hashlib
 import ipaddress
 import os
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
@@ -46,6 +48,26 @@ def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
         for path in (file, file.with_suffix(".token")):
             with contextlib.suppress(OSError):
                 path.unlink()
+
+
+@contextlib.contextmanager
+def marked(cluster: str, port: int) -> Iterator[None]:
+    """Show that the port is that of a node of the cluster, also to other users and to containers in the same network, which
+    can't see the runtime folder. Only Linux has the abstract sockets for that (unix(7))."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as mark:
+        with contextlib.suppress(OSError):
+            mark.bind(_mark_of(cluster, port))
+        yield
+
+
+def is_marked(cluster: str, port: int) -> bool:
+    """Return whether a running node has `marked` the port."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        return probe.connect_ex(_mark_of(cluster, port)) == 0
+
+
+def _mark_of(cluster: str, port: int) -> str:
+    return f"\0ariacluster/{hashlib.sha256(cluster.encode()).hexdigest()}/{port}"
 
 
 def running() -> list[RunningNode]:

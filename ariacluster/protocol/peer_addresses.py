@@ -1,7 +1,7 @@
 """Decide at which addresses a node may contact other nodes.
 
 Strangers and members name these addresses, in reports, join answers and the log. They must not lead the node to a service that
-listens only on its loopback interface.
+its machine hides from the network.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from ariacluster.domain.cluster_choice import NodeInfo
 from ariacluster.domain.member import parse_address
-from ariacluster.protocol.allowed_networks import LINK_LOCAL, LOOPBACK, contains, is_this_machine
+from ariacluster.protocol.allowed_networks import LINK_LOCAL, LOOPBACK, contains, is_this_machine, on_link
 
 
 class PeerAddresses:
@@ -17,6 +17,7 @@ class PeerAddresses:
 
     `own_address` returns this node's IP address. `invited`: the addresses that its owner has given; only these may be names.
     `neighbors` returns the addresses of the cluster's other nodes that are known to run on this machine, and may block.
+    `is_node_port` returns whether such a node has the port; it may know more of them.
     """
 
     def __init__(
@@ -24,7 +25,9 @@ class PeerAddresses:
         own_address: Callable[[], str] = lambda: "127.0.0.1",
         invited: Collection[str] = (),
         neighbors: Callable[[], Collection[str]] = tuple,
+        is_node_port: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        self._is_node_port = is_node_port
         self._own_address = own_address
         self._invited = invited
         self._neighbors = neighbors
@@ -36,14 +39,23 @@ class PeerAddresses:
             host, _, number = address.rpartition(":")
             return host.strip("[]"), int(number)
         host, port = parse_address(address)
-        if (
-            contains(LOOPBACK, host)
-            and not contains(LOOPBACK, self._own_address())
-            and address not in self._heard_over_loopback
-            and address not in await asyncio.to_thread(self._neighbors)
-        ):
-            raise ValueError("no node is known at this loopback address")
+        if not await self._is_allowed(address, host, port):
+            raise ValueError("no node is known at this local address")
         return host, port
+
+    async def _is_allowed(self, address: str, host: str, port: int) -> bool:
+        if contains(LOOPBACK, host):
+            return (
+                contains(LOOPBACK, self._own_address())
+                or address in self._heard_over_loopback
+                or address in await asyncio.to_thread(self._neighbors)
+            )
+        if is_this_machine(host):
+            return self._is_node_port(port) or any(
+                neighbor.endswith(f":{port}") for neighbor in await asyncio.to_thread(self._neighbors)
+            )
+        # Without a scope or a network of its own, a link-local address is a cloud provider's service.
+        return not contains(LINK_LOCAL, host) or host.startswith("fe80:") or contains(on_link(), host)
 
     def accepted(self, source: str, reports: Iterable[NodeInfo]) -> list[NodeInfo]:
         """Return the reports that `accept` believes. Takes a system call for each."""

@@ -242,8 +242,14 @@ class Node:
         self._cleanup.push_async_callback(self._downloader.stop)
 
     async def _start_http_clients(self) -> None:
+        settings = self._settings
+        for port in (settings.port, settings.consensus_port):
+            self._cleanup.enter_context(local_nodes.marked(settings.cluster, port))
         self._peer_addresses = PeerAddresses(
-            lambda: self._local_node.member.address, self._settings.join, partial(_neighbors, self._settings.cluster)
+            lambda: self._local_node.member.address,
+            settings.join,
+            partial(_neighbors, settings.cluster),
+            partial(local_nodes.is_marked, settings.cluster),
         )
         self._peer_client = HttpPeerClient(self._peer_addresses)
         self._origin_client = HttpOriginProbe(
@@ -337,6 +343,7 @@ class Node:
             save=self._state_store.save_permissions,
             # Its own resolver, so that its lookups leave room for those of downloads.
             lookup=None if has_proxy else Resolver().addresses,
+            names=KnownHosts(settings.allow_host),
         )
         origin_probe = DecryptingOriginProbe(self._origin_client, self._credentials)
         self._documents = Documents(

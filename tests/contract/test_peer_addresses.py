@@ -30,7 +30,7 @@ async def test_loopback_needs_a_node_that_is_known_there() -> None:
     assert not peers.accept("198.51.100.2", ["169.254.169.254:80"])
     for allowed in ("localhost:1", "127.0.0.1:2", "127.0.0.1:3", "[fe80::1%eth0]:4"):
         await peers.check(allowed)
-    for refused in ("localhost:2", "127.0.0.1:4", "[::1]:3", "[::ffff:127.0.0.1]:4"):
+    for refused in ("localhost:2", "127.0.0.1:4", "[::1]:3", "[::ffff:127.0.0.1]:4", "[fd00:ec2::254]:80"):
         with pytest.raises(ValueError, match="address"):
             await peers.check(refused)
 

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import stat
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -168,3 +169,22 @@ async def test_permission_survives_a_restart_and_the_token_does_not(tmp_path: Pa
             assert await asyncio.to_thread(Cluster([node]).path(done).read_bytes) == server.body(path)
         finally:
             await node.stop()
+
+
+async def test_public_name_that_leads_to_this_machine_gets_no_permission(tmp_path: Path) -> None:
+    """Its owner decides where it leads. The node's owner has to list it."""
+    program = (
+        "import socket, runpy; real = socket.getaddrinfo;"
+        "socket.getaddrinfo = lambda host, *a, **k: real('127.0.0.1' if host.endswith('.test') else host, *a, **k);"
+        "runpy.run_module('ariacluster_node.main', run_name='__main__')"
+    )
+    arguments = (*FLAGS, "--allow-host", "mine.test")
+    async with (
+        origin.serving() as server,
+        nodes.cluster(tmp_path, 1, programs=[(sys.executable, "-c", program)], arguments=arguments) as cluster,
+    ):
+        links = [server.url(f"/bytes/6/{name}").replace("127.0.0.1", f"{name}.test") for name in ("evil", "mine")]
+        evil, mine = await add(cluster.nodes[0], *links)
+        await assert_refused(cluster, [evil])
+        assert (await cluster.finished([mine]))[0]["status"] == "completed"
+        assert list(server.seen) == ["/bytes/6/mine"]

@@ -109,6 +109,7 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
         addresses = {
             f"{n:016}": f"[{host}]:{PORT}" if ":" in host else f"{host}:{PORT}" for n, host in enumerate(hosts)
         }
+        addresses["firewalled"] = f"{joining.address}:{PORT}"
         addresses["stranger"] = f"{stranger.address}:{PORT}"
         welcome = {"cluster_id": "c", "cluster_name": "default", "key": "00" * 32, "peers": addresses}
 
@@ -163,6 +164,26 @@ async def test_node_on_loopback_works_with_one_on_all_addresses() -> None:
                     return await file.read() == origin.body("/bytes/10/f")
 
             await lab.until(relays, "the first node reads a file of the second", within=40)
+        finally:
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+
+
+async def test_nodes_that_share_only_the_network_of_a_machine_work_together() -> None:
+    """As containers in the host's network do."""
+    async with Lab(hosts=1) as lab:
+        [host] = lab.hosts
+        await host.start()
+        await lab.one_cluster(within=40)
+        second = ["env", f"RUNTIME_DIRECTORY={host.data}-run", sys.executable, "-m", "ariacluster_node.main", "--no-ui"]
+        second += ["--port", "8010", "--name", "second", "--data", f"{host.data}2", "--dir", f"{host.downloads}2"]
+        running = asyncio.create_task(host.exec(*second))
+        try:
+
+            async def is_online() -> bool:
+                return [one["status"] != "offline" for one in await host.get("/nodes")] == [True, True]
+
+            await lab.until(is_online, "both are online", within=40)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)

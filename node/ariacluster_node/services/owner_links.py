@@ -8,6 +8,7 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 
@@ -17,9 +18,12 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of, is_own_name, is_this_machine
+from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.ports.storage import Permission
 from ariacluster_node.services.credential_encryption import CredentialStore
 from ariacluster_node.services.replica import Replica
+
+HOSTS_FILE = Path("/etc/hosts")
 
 LOOKUP_TIMEOUT_S = 1.0
 """The names of this machine are in its hosts file or on the LAN. A dead name server must not hold up other links."""
@@ -38,7 +42,7 @@ HARMLESS_OPTIONS = frozenset(
 
 class OwnerLinks:
     """`permissions`: by task id, as last passed to `save`. `lookup` returns the addresses of a name or raises `OSError`; None
-    if names are for a proxy to look up."""
+    if names are for a proxy to look up. `names`: those that the owner has given to this machine."""
 
     def __init__(
         self,
@@ -49,7 +53,9 @@ class OwnerLinks:
         *,
         save: Callable[[dict[str, Permission]], Awaitable[None]],
         lookup: Callable[[str], Awaitable[list[str]]] | None,
+        names: KnownHosts,
     ) -> None:
+        self._names = names
         self._replica = replica
         self._me = me
         self._secrets = secrets
@@ -96,9 +102,17 @@ class OwnerLinks:
                     if self._lookup and any(map(is_this_machine, await self._lookup(name))):
                         own.add(name)
 
-        names = [host for host in distinct if host not in own and ip_of(host) is None]
+        names = await asyncio.to_thread(self._chosen_by_owner, distinct.keys() - own)
         await asyncio.gather(*map(look_up, names[:MAX_LOOKUPS]))
         return own
+
+    def _chosen_by_owner(self, hosts: Iterable[str]) -> list[str]:
+        """Return the names with which the owner may mean this machine. Anybody can point a public name to it. Blocking."""
+        listed: set[str] = set()
+        with suppress(OSError):
+            lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
+            listed = {name for line in lines for name in line.partition("#")[0].split()[1:]}
+        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self._names)]
 
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
