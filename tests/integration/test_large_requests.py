@@ -29,9 +29,11 @@ async def test_node_answers_during_large_requests(tmp_path: Path) -> None:
         mirrors = [f"http://127.0.0.1:1/{number}?token=a" for number in range(64)]
         _, task = await node.post("/tasks", {"urls": mirrors, "paused": True})
         defaults = {"options": dict.fromkeys(map(str, range(20_000)), "1")}
+        too_large = {"text": "http://a/b\n" * 1_000, "defaults": defaults}
         for path, body in (
             ("/tasks", {"url": "(http://a/b) " * 1_000_000}),
-            ("/tasks/import", {"text": "http://a/b\n" * 1_000, "defaults": defaults}),
+            ("/tasks/import", too_large),
+            ("/tasks/import", {"text": "http://a/b\n" * 140, "defaults": defaults}),
             rpc("changeUri", task["id"], 1, ["x"] * 100_000, []),
             rpc("addUri", ["http://a/b"], {"dir": "a/" * 7_000_000}),
         ):
@@ -40,4 +42,4 @@ async def test_node_answers_during_large_requests(tmp_path: Path) -> None:
                 before = process.cpu_times().user
                 await node.get("/livez")
                 assert process.cpu_times().user - before < MAX_CPU_S, path
-            assert request.result()[0] in (200, 207, 400)
+            assert request.result()[0] in ((413,) if body is too_large else (200, 207, 400))
