@@ -22,6 +22,7 @@ async def test_relink_to_another_name_resumes_the_partial_file(tmp_path: Path) -
         [node] = cluster.nodes
         old, new = origin.put("/old/disk.iso", BODY), origin.put("/new/6f1c2a", BODY)
         origin.throttle("/old/disk.iso", 600_000)
+        origin.throttle("/new/6f1c2a", 3_000_000)  # or bytes that aria2 never reads would count as served
         _, task = await node.post("/tasks", {"url": old})
 
         async def half() -> bool:

@@ -102,6 +102,10 @@ async def test_link_that_works_once_is_not_used_up(tmp_path: Path) -> None:
 
 FILM = "/bytes/8000000/film.mkv"
 
+RESUME_RATE = 2_000_000
+"""Bytes per second. aria2 fills each gap with a request for the whole rest, and hangs up at the end of the gap. Without a
+limit, the server would count the megabytes that it has written to the socket by then."""
+
 
 async def partly_downloaded(node: Node, task: str) -> int:
     """Wait until a third of the film is downloaded. Return the bytes."""
@@ -119,7 +123,7 @@ async def assert_resumes_after_relink(cluster: nodes.Cluster, origin: Origin, ta
     assert "web page instead of film.mkv" in failed["error_message"]
     new = "/bytes/8000000/new-link"
     origin.put(new, origin.body(FILM))
-    status, known = await cluster.nodes[0].post(f"/tasks/{task}/relink", {"url": origin.url(new)})
+    status, known = await cluster.nodes[0].post(f"/tasks/{task}/relink", {"url": origin.url(new, rate=RESUME_RATE)})
     assert status == 200, known
     [done] = await cluster.finished([task], timeout=60)
     assert done["status"] == "completed", done
@@ -184,7 +188,7 @@ async def test_same_file_is_resumed_despite_changing_validators(tmp_path: Path, 
         await partly_downloaded(node, task)
         assert (await node.post(f"/tasks/{task}/pause"))[0] == 200
         origin.served.clear()
-        origin.throttle(FILM, None)
+        origin.throttle(FILM, RESUME_RATE)
         assert (await node.post(f"/tasks/{task}/resume"))[0] == 200
         [done] = await cluster.finished([task], timeout=60)
         assert done["status"] == "completed", done
