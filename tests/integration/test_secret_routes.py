@@ -163,11 +163,11 @@ async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: 
         assert site.seen["/bytes/100/announce"][0].get("Cookie") == "_=1"
 
 
-@pytest.mark.parametrize("way", ["proxy", "port", "same server", "earlier"])
+@pytest.mark.parametrize("way", ["proxy", "port", "same server", "earlier", "other host"])
 async def test_cookie_that_a_login_got_reaches_no_other_task(tmp_path: Path, way: str) -> None:
     async with origin.serving() as site, origin.serving() as thief, nodes.cluster(tmp_path, 1) as cluster:
         [node], path = cluster.nodes, "/bytes/100/stolen"
-        server = site if way == "same server" else thief
+        server = site if way in ("same server", "other host") else thief
         body: dict[str, Any] = {"url": server.url(path, knock=1), "max_attempts": 1}
         if way in ("proxy", "earlier"):
             body |= {"url": site.url(path, knock=1), "options": {"all-proxy": thief.url("")}}
@@ -175,7 +175,8 @@ async def test_cookie_that_a_login_got_reaches_no_other_task(tmp_path: Path, way
             thief.expire("/wait", to="http://thief.invalid/wait?delay=1")
             stealing = await submit(node, **body | {"url": "http://thief.invalid/wait"})
             await until(lambda: thief.requests["/wait"], "the download has begun", timeout=30)
-        login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=[f"X-Token: {SECRET}"])
+        entered = [f"X-Token: {SECRET}", *(["Host: site.invalid"] if way == "other host" else [])]
+        login = await submit(node, url=site.url("/bytes/100/login", cookies=1), headers=entered)
         assert (await cluster.finished([login]))[0]["status"] == "completed"
         thief.expire("/wait", to=site.url(path))
         await cluster.finished([stealing if way == "earlier" else await submit(node, **body)])
@@ -218,3 +219,14 @@ async def test_tasks_with_one_login_get_the_cookie_of_their_redirect(cluster: Cl
             url = site.url(f"/bytes/100/{number}", knock=1, token=f"{SECRET}{number}").replace("127.0.0.1", "localhost")
             [task] = await cluster.finished([await submit(node, url=url, headers=[f"X-Token: {SECRET}"])])
             assert task["status"] == "completed"
+
+
+async def test_finished_login_without_cookies_does_not_block_the_cookie_of_a_redirect(tmp_path: Path) -> None:
+    async with origin.serving() as site, nodes.cluster(tmp_path, 1) as cluster:
+        for number in range(2):
+            for url in (
+                site.url(f"/bytes/100/signed{number}", token=SECRET),
+                site.url(f"/bytes/100/{number}", knock=1),
+            ):
+                [task] = await cluster.finished([await submit(cluster.nodes[0], url=url)])
+                assert task["status"] == "completed"

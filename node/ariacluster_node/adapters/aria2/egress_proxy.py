@@ -216,10 +216,13 @@ class EgressProxy:
         ):
             # Its owner can't read what it gets with later cookies, and it must not lose its trackers while it seeds.
             route = route._replace(shares_cookies=False)
+        if any(header.lower().startswith("host") for header in options["header"]):
+            for url in map(split, job.links):  # aria2's log shows their cookies under the name in the header
+                self.responses.add_owner(url.host, route.visitor_at(url))
         may_leak_cookies = route.shares_cookies and (self.responses.has_cookies or route.has_own_proxy)
         if self._allow_local and not (needs_lookup or needs_proxy or may_leak_cookies):
             for url in urls:
-                self._visit(url.host, route.visitor_at(url))
+                self._visit(job.gid, url.host, route.visitor_at(url))
             return options
         if job.sends_secrets:
             route = route._replace(servers=tuple(sorted({server_of(split(link)) for link in job.links})))
@@ -251,6 +254,7 @@ class EgressProxy:
     def forget(self, gid: str) -> None:
         """Forget a download that aria2 no longer has. The usual route stays open, so that its connections can be reused."""
         self.refusals.pop(gid, None)
+        self.responses.end_visit(gid)
         for route, listener in list(self._listeners.items()):
             listener.gids.discard(gid)
             if not listener.gids and route._replace(shares_cookies=False) != Route():
@@ -272,6 +276,7 @@ class EgressProxy:
 
     def _close(self, route: Route) -> None:
         listener = self._listeners.pop(route)
+        self.responses.end_visit(route)
         listener.server.close()
         for tunnel in list(listener.tunnels):
             tunnel.abort()
@@ -320,7 +325,7 @@ class EgressProxy:
             visitor = route.visitor_at(target)
             if route.shares_cookies and self.responses.has_foreign_cookies(target.host, visitor):
                 raise Refusal(OTHER_SERVER, for_cookies=True)
-            self._visit(target.host, visitor)
+            self._visit(route, target.host, visitor)  # the downloads of a route share their connections
             if route.shares_cookies and visitor.proxy:
                 self._exposed[tunnel] = site_of(target.host), visitor
         if proxy is None:
@@ -330,9 +335,9 @@ class EgressProxy:
             raise Refusal(LOCAL_SERVER)  # other names are for the proxy to look up
         return await self._dial(proxy.host, proxy.port, allow_local=self._allow_local or proxy.of_node)
 
-    def _visit(self, host: str, visitor: Visitor) -> None:
+    def _visit(self, key: Route | str, host: str, visitor: Visitor) -> None:
         """Note who gets the next cookies of the host. The proxy of another task must not wait for them in an open tunnel."""
-        self.responses.add_visitor(host, visitor)
+        self.responses.add_visitor(key, host, visitor)
         for tunnel, (site, other) in list(self._exposed.items()):
             if site == site_of(host) and not other.may_read(visitor):
                 tunnel.abort()

@@ -106,8 +106,10 @@ class ResponseLog:
         """For responses without a Date. None: the time of this machine."""
         self._cookie_sites: dict[str, None] = {}
         """Sites that have set a cookie. aria2 keeps the cookies of all downloads together."""
-        self._visitors: dict[str, set[Visitor]] = {}
-        """By site."""
+        self._owners: dict[str, set[Visitor]] = {}
+        """By site: the visitors that it had when it set a cookie."""
+        self._visits: dict[Hashable, dict[str, set[Visitor]]] = {}
+        """The current visitors, by the key of their visit and by site."""
         self._found: dict[str, Response] = {}
         """By folder, link and token."""
         self._by_connection: dict[bytes, Response] = {}
@@ -127,18 +129,27 @@ class ResponseLog:
         """Return whether aria2 may have a cookie for one of the links."""
         return self.has_cookies and any(site_of(split(url).host) in self._cookie_sites for url in urls)
 
-    def add_visitor(self, host: str, visitor: Visitor) -> None:
-        """Note that the host may set cookies for the visitor."""
-        visitors = self._visitors.pop(site_of(host), set())
-        if len(visitors) < MAX_VISITORS:
-            visitors.add(visitor)
-        _remember(self._visitors, site_of(host), visitors)
+    def add_visitor(self, key: Hashable, host: str, visitor: Visitor) -> None:
+        """Note that the host may set cookies for the visitor, until `end_visit(key)`."""
+        _add_visitor(self._visits.setdefault(key, {}), site_of(host), visitor)
+
+    def end_visit(self, key: Hashable) -> None:
+        self._visits.pop(key, None)
+
+    def add_owner(self, host: str, visitor: Visitor) -> None:
+        """Note that the cookies of the host may belong to the visitor."""
+        _add_visitor(self._owners, site_of(host), visitor)
+
+    def _visitors_of(self, site: str) -> set[Visitor]:
+        return {visitor for visit in self._visits.values() for visitor in visit.get(site, ())}
 
     def has_foreign_cookies(self, host: str, visitor: Visitor) -> bool:
         """Return whether aria2 may have a cookie for the host that came by another proxy, or in return for another login."""
         site = site_of(host)
         may_have_any = site in self._cookie_sites or visitor.proxy is not None  # a proxy can wait until they are set
-        return may_have_any and not all(map(visitor.may_read, self._visitors.get(site, ())))
+        return may_have_any and not all(
+            map(visitor.may_read, self._visitors_of(site).union(self._owners.get(site, ())))
+        )
 
     def find(self, folder: Path, urls: Sequence[str], token: str = "") -> Response | None:
         """Return the response of a download; with `token`, the one that ended in this refusal."""
@@ -223,7 +234,10 @@ class ResponseLog:
 
     def _read_response(self, response: Response, status: str, reason: str, fields: dict[bytes, bytes]) -> None:
         if b"set-cookie" in fields:
-            _remember(self._cookie_sites, site_of(split(response.url).host), None)
+            site = site_of(split(response.url).host)
+            _remember(self._cookie_sites, site, None)
+            for visitor in self._visitors_of(site):
+                self.add_owner(site, visitor)
         if status == str(REFUSED_STATUS) and reason.isalnum():
             response.is_refused = True
             _remember(self._found, reason, response)
@@ -291,6 +305,13 @@ def _key_of(url: str) -> str:
     """Return the parts of a link that a request shows."""
     _, _, host, port, path, query = split(url)
     return decoded(f"{host}:{'' if port in (80, 443) else port}{path or '/'}?{query}")
+
+
+def _add_visitor(by_site: dict[str, set[Visitor]], site: str, visitor: Visitor) -> None:
+    visitors = by_site.pop(site, set())
+    if len(visitors) < MAX_VISITORS:
+        visitors.add(visitor)
+    _remember(by_site, site, visitors)
 
 
 def _remember(known: dict[K, V], key: K, value: V) -> None:
