@@ -12,6 +12,7 @@ from xml.parsers import expat
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task_validation import DIGESTS, SCHEMES
+from ariacluster.domain.torrent import MAX_PATH_CHARS
 from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster.messages import message
 
@@ -33,6 +34,12 @@ MAX_DECLARATIONS = 1_000
 
 MAX_NAMESPACE_CHARS = 256
 """The parser copies a namespace into every name that uses it."""
+
+MAX_PIECES = 1_000_000
+"""Pieces of a file. aria2 needs 12 bytes for each, whether or not the document has its hash."""
+
+ASSUMED_BYTES = 1_000_000_000
+"""Size with which the pieces are counted if the document has none."""
 
 DEFAULT_PRIORITY = 999_999
 """Priority of a link without one (RFC 5854, section 4.2.16.1)."""
@@ -166,6 +173,7 @@ class _Reader:
     def _begin(self) -> None:
         self._name = ""
         self._size = 0
+        self._piece_lengths: list[int] = []
         self._urls: list[tuple[int, int, str]] = []
         self._documents: list[tuple[int, int, str]] = []
         self._digests: dict[str, str] = {}
@@ -185,6 +193,9 @@ class _Reader:
                 raise _invalid(message("metalink.many_files", most=MAX_FILES))
             self._begin()
             self._name = _path(attributes.get("name", ""))
+        elif known and local == "pieces":
+            length = attributes.get("length", "").strip()
+            self._piece_lengths.append(int(length) if length.isdecimal() and len(length) <= 18 else 0)
 
     def text(self, text: str) -> None:
         self._length += len(text)
@@ -225,6 +236,8 @@ class _Reader:
     def _end_file(self) -> None:
         if not self._urls and not self._documents:
             raise _invalid(message("metalink.no_link", name=self._name))
+        if any(length * MAX_PIECES < (self._size or ASSUMED_BYTES) for length in self._piece_lengths):
+            raise _invalid(message("metalink.pieces", name=self._name))
         kind = max(self._digests, key=lambda known: DIGESTS[known], default=None)
         self.files.append(
             MetalinkFile(
@@ -251,6 +264,8 @@ def _rank(attributes: dict[str, str]) -> int:
 
 def _path(name: str) -> str:
     """Return the normalized file name, which may contain folders (RFC 5854, section 4.1.2.1) but no `..`."""
+    if len(name) > MAX_PATH_CHARS:
+        raise _invalid(message("metalink.long_name", most=MAX_PATH_CHARS))
     pure = PurePosixPath(name)
     if not pure.parts or pure.is_absolute() or ".." in name.replace("\\", "/").split("/") or min(name) < " ":
         raise _invalid("metalink.name")

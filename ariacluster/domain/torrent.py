@@ -28,6 +28,12 @@ SHA1_BYTES = 20
 MAX_PATH_CHARS = 4_096
 """Limit for the name and for each path: PATH_MAX."""
 
+MAX_PIECE_BYTES = 2**31 - 1
+"""aria2 keeps only 32 bits of the length. It would take 2**32 + 1 for pieces of one byte, and needs 12 bytes for each piece."""
+
+MAX_FOLDERS = 50_000
+"""aria2 creates all folders at once, and does nothing else meanwhile."""
+
 MAX_EXPANDED_CHARS = 128_000_000
 """Limit for the paths and links that aria2 makes of a torrent: enough for 100,000 files with five web seeds."""
 
@@ -82,9 +88,10 @@ def read_torrent(data: bytes) -> Torrent:
     web_seeds = _urls(top.get(b"url-list"))
     if _expanded_chars(name, files, web_seeds) > MAX_EXPANDED_CHARS:
         raise _invalid("torrent.expanded")
+    _check_folders(files)
     size = sum(file.length for file in files)
     piece_length, pieces = info.get(b"piece length"), info.get(b"pieces")
-    if not isinstance(piece_length, int) or piece_length <= 0:
+    if not isinstance(piece_length, int) or not 0 < piece_length <= MAX_PIECE_BYTES:
         raise _invalid("torrent.piece_length")
     if not isinstance(pieces, bytes) or len(pieces) != -(-size // piece_length) * SHA1_BYTES:
         raise _invalid("torrent.pieces")
@@ -107,6 +114,16 @@ def _expanded_chars(name: str, files: tuple[TorrentFile, ...], web_seeds: tuple[
     """Return the size of all full paths and links. Each file repeats the name and every web seed, so it grows quadratically."""
     paths = sum(_STRING_BYTES + len(name) + len(file.path) for file in files)
     return paths * (1 + len(web_seeds)) + len(files) * sum(map(len, web_seeds))
+
+
+def _check_folders(files: tuple[TorrentFile, ...]) -> None:
+    numbers: dict[tuple[int, str], int] = {}  # by the number of the parent and the name
+    for folder in {file.path.rpartition("/")[0] for file in files}:
+        parent = -1
+        for name in filter(None, folder.split("/")):
+            parent = numbers.setdefault((parent, name), len(numbers))
+        if len(numbers) > MAX_FOLDERS:
+            raise _invalid(message("torrent.many_folders", most=MAX_FOLDERS))
 
 
 def _urls(value: Value) -> tuple[str, ...]:

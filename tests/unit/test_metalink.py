@@ -149,3 +149,15 @@ def test_long_namespace_is_not_copied_into_attributes() -> None:
         assert tracemalloc.get_traced_memory()[1] < 10_000_000
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("size", ["", "<size>50000000</size>"])
+@pytest.mark.parametrize("length", ["1", "+1", " 01", "0"])
+def test_tiny_pieces_of_a_large_file_are_refused(size: str, length: str) -> None:
+    file = '<file name="a"><pieces length="{}" type="sha-1"/>{}<url>http://a.example/</url></file>'
+    assert "too small" in refused(v4(file.format(length, size)))
+    assert read_metalink(v4(file.format(16_384, size))).files
+
+
+def test_name_that_no_system_can_open_is_refused() -> None:
+    assert "4,096 characters" in refused(v4(f'<file name="{"a/" * 200_000}b"><url>http://a.example/</url></file>'))

@@ -181,3 +181,16 @@ def test_torrent_that_expands_quadratically_is_refused(name_chars: int, files: i
     assert reason in refused(
         bencode({"info": info(name="n" * name_chars, files=listed, pieces=b""), "url-list": links})
     )
+
+
+def test_piece_length_that_overflows_in_aria2_is_refused() -> None:
+    assert "piece length" in refused(torrent(length=50_000_000, pieces=b"x" * 20, **{"piece length": 2**32 + 1}))
+
+
+def test_each_folder_counts_once_against_the_limit() -> None:
+    def with_paths(pattern: str) -> bytes:
+        listed: list[Bencodable] = [{"length": 0, "path": [pattern.format(number)]} for number in range(1_000)]
+        return bencode({"info": info(files=listed, pieces=b"")})
+
+    assert len(read_torrent(with_paths("d/" * 90 + "{}/file")).files) == 1_000
+    assert "50,000 folders" in refused(with_paths("{}/" + "d/" * 90 + "file"))
