@@ -92,3 +92,8 @@ def test_limits_are_valid_for_aria2() -> None:
         "max-overall-download-limit": "5",
         "max-overall-upload-limit": "0",
     }
+
+
+@pytest.mark.parametrize(("given", "used"), [("64", "64"), ("2000000000", "256")])
+def test_split_is_limited(given: str, used: str) -> None:
+    assert options_of(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options={"split": given}))["split"] == used

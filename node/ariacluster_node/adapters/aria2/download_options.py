@@ -17,6 +17,9 @@ from ariacluster_node.ports.downloader import Job
 CONNECTIONS, SPLIT = 16, 8
 """Default limits for the connections of a download: per server, and over all mirrors."""
 
+MAX_SPLIT = 256
+"""aria2 prepares as many connections as `split` says, even if it may open only a few. Thousands keep it from answering."""
+
 IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": "16M"}
 """aria2 drops a connection with its unread bytes after each part, so the parts are large: with 1 MiB, the origin sent 9 % more
 than the file."""
@@ -128,6 +131,8 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options["pause"] = "true"  # until `linked_documents` has decided which files get the secrets
     if job.checksum is not None:
         options["checksum"] = job.checksum
+    if "split" in options:
+        _at_most(options, "split", SPLIT, MAX_SPLIT)
     if job.connections > 0:
         hosts = max(1, len({split(url).host for url in job.urls}))
         _at_most(options, "max-connection-per-server", CONNECTIONS, job.connections)
