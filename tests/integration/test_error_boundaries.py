@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
+from ariacluster.domain.metalink import V4
 from ariacluster_node.adapters.storage.safe_paths import remove
 from ariacluster_node.services.worker_completion import SMALL_FILE
 from tests.integration.test_copies import stored_on
@@ -167,3 +168,17 @@ async def test_worst_accepted_files_can_be_read_copied_and_deleted(
 
 def is_clean(downloads: Path) -> bool:
     return not [*downloads.glob("in/*"), *downloads.glob("bad"), *downloads.glob(".ariacluster/*/*/data")]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can limit the memory of another process")
+async def test_linked_metalink_cannot_take_all_memory(tmp_path: Path) -> None:
+    async with origin.serving() as web, nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        document = f"""<metalink xmlns="{V4}"><file name="a"><size>300000000</size>
+            <pieces length="1" type="sha-1"><hash>{"a" * 40}</hash></pieces>
+            <url>{web.url("/bytes/300000000/a", rate=1_000)}</url></file></metalink>"""
+        url = web.put("/a.meta4", document.encode(), "application/metalink4+xml")
+        [bad] = await cluster.finished([(await add(node, url=url, max_attempts=1))["id"]])
+        assert bad["status"] == "failed" and "crash" in bad["reason"], bad
+        [good] = await cluster.finished([(await add(node, url=web.url("/bytes/100/small")))["id"]])
+        assert good["status"] == "completed"

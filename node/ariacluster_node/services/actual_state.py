@@ -103,7 +103,8 @@ class Aria2State:
                 started.append(AttemptRef(gid, attempt))
             elif seen.status == "waiting":
                 waiting.append(AttemptRef(gid, attempt))
-        return started + waiting[: len(started)]
+        # The content of a linked document waits for a moment even if nothing is active, and may crash aria2 as it starts.
+        return started + waiting[: max(1, len(started))]
 
     def held_back(self, rows: Sequence[Task]) -> set[str]:
         """Return the tasks that aria2 must not run now because they may crash it. Forgets all tasks except `rows`."""

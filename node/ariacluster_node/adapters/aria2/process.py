@@ -105,6 +105,10 @@ _TERM_S = 5.0
 _LOG_PAUSE_S = 0.05
 """aria2 writes a dozen lines per file. Waking up for each costs more than parsing them."""
 
+MAX_MEMORY_BYTES = 2 * 1024**3
+"""Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
+pieces. Above the limit it crashes, and the node finds the download that is to blame."""
+
 _TRIES = 5
 """Another program may take a free port before aria2c binds it."""
 
@@ -167,6 +171,16 @@ class Aria2Process:
             self._log_pipe = None
 
 
+def _limit_memory(pid: int) -> None:
+    """Apply `MAX_MEMORY_BYTES` where the system allows it (Linux). A lower limit stays."""
+    if hasattr(psutil, "RLIMIT_DATA"):
+        with contextlib.suppress(psutil.Error, OSError):
+            process = psutil.Process(pid)
+            soft, hard = process.rlimit(psutil.RLIMIT_DATA)
+            if not 0 <= soft <= MAX_MEMORY_BYTES:
+                process.rlimit(psutil.RLIMIT_DATA, (MAX_MEMORY_BYTES, hard))
+
+
 async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2Process:
     """Raise `Unavailable` if aria2c exits or does not respond, or if another program has its port."""
     secret = secrets.token_hex(16)
@@ -200,6 +214,7 @@ async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2
         finally:
             os.close(errors)
         try:
+            await asyncio.to_thread(_limit_memory, process.pid)
             await asyncio.to_thread(write_pid_file, data, process.pid)
         except OSError as error:
             raise _unwritable(data, error) from None
