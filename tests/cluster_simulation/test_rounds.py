@@ -17,7 +17,7 @@ ROUNDS = 6
 """Rounds per block, about five seconds in total."""
 
 
-@pytest.mark.parametrize("block", range(BLOCKS))
+@pytest.mark.parametrize("block", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, BLOCKS))])
 def test_random_rounds_keep_the_invariants(block: int) -> None:
     for seed in range(1 + block * ROUNDS, 1 + (block + 1) * ROUNDS):
         Round(seed, 40, faults_every=1.0).play()

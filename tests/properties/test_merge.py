@@ -57,6 +57,7 @@ def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], 
     assert all(outcome == outcomes[0] for outcome in outcomes)
 
 
+@pytest.mark.slow
 @given(histories, three)
 def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)

@@ -316,6 +316,7 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
             assert to_text(why) != "Waiting for the scheduler."
 
 
+@pytest.mark.slow
 @given(situations())
 def test_batch_decision_places_as_many_tasks_as_single_steps(situation: Situation) -> None:
     other = Situation(restore(parts(take(situation.table))), list(situation.views.values()), situation.now)

@@ -46,6 +46,7 @@ def own_temp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
+@pytest.mark.slow
 async def test_commits_are_compared_with_plain_pysyncobj() -> None:
     rows = (await tried("commits", TINY))["commits"]
     assert {row["system"] for row in rows} == {"ours", "stock", "stock at its best"}
@@ -56,18 +57,21 @@ async def test_commits_are_compared_with_plain_pysyncobj() -> None:
         assert 0 < row["measured"]["p50_ms"] <= row["measured"]["p99_ms"] <= row["measured"]["max_ms"]
 
 
+@pytest.mark.slow
 async def test_failover_is_measured() -> None:
     [row] = (await tried("failover", msgspec.structs.replace(TINY, voters=3)))["failover"]
     assert row.keys() == {"system", "nodes", "kills", "min_s", "p50_s", "p90_s", "max_s"}
     assert row["kills"] == 1 and 0 < row["min_s"] <= row["max_s"]
 
 
+@pytest.mark.slow
 async def test_learners_are_measured() -> None:
     rows = (await tried("learners", TINY))["learners"]
     assert [(row["nodes"], row["learners"], row["via"]) for row in rows] == [(1, 1, "leader"), (1, 1, "learner")]
     assert all(row["per_second"] > 0 for row in rows)
 
 
+@pytest.mark.slow
 async def test_snapshot_and_a_joining_node_are_measured() -> None:
     rows = (await tried("snapshot", TINY))["snapshot"]
     assert [row["what"] for row in rows] == ["nothing", "a snapshot is made", "a node joins"]
