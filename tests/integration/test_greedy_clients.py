@@ -59,8 +59,8 @@ class Host(contextlib.ExitStack):
             return int((await reader.readline())[9:12] or 0)
         return 0
 
-    async def can_send(self, port: int, head: str, data: bytes) -> bool:
-        """Send a request and, once it is answered, more data. Return whether the connection takes all of it."""
+    async def send_more(self, port: int, head: str, data: bytes) -> asyncio.StreamReader:
+        """Send a request and, once it is answered, more data. Some of it may still be in the kernel's buffers afterwards."""
         reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
         self.callback(lambda: writer.transport.abort())
         writer.write(head.encode())
@@ -68,7 +68,7 @@ class Host(contextlib.ExitStack):
         with contextlib.suppress(ConnectionError):
             writer.write(data)
             await writer.drain()
-        return not writer.is_closing()
+        return reader
 
     async def flood(self, count: int, port: int, path: str, headers: str = "") -> list[int]:
         statuses: list[int] = []
@@ -168,7 +168,13 @@ async def test_sender_of_unfinished_input_is_refused_alone(site: Site, kind: str
         head = "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
         data = 15 * (b"GET / HTTP/1.1\r\nHost: localhost\r\n" + 120 * (b"X: " + 8_000 * b"a" + b"\r\n") + b"\r\n")
     with Host("127.0.0.10") as greedy:
-        assert not all([await greedy.can_send(site.holder.port, head, data) for _ in range(10)])
+        readers = [await greedy.send_more(site.holder.port, head, data) for _ in range(10)]
+        reads = [asyncio.create_task(reader.read()) for reader in readers]
+        closed, _ = await asyncio.wait(reads, timeout=10, return_when=asyncio.FIRST_COMPLETED)
+        for read in reads:
+            read.cancel()
+        await asyncio.gather(*reads, return_exceptions=True)
+        assert closed
         await check_others_are_served(site)
 
 

@@ -2,6 +2,8 @@
 
 import asyncio
 from base64 import b64encode
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -319,10 +321,18 @@ async def test_download_keeps_its_bytes_when_it_is_renamed_and_aria2_is_killed(t
         await partly_downloaded(node, task)
         origin.throttle(FILM, 1_000)
         assert (await node.call("PATCH", f"/tasks/{task}", {"out": "new.mkv"}))[0] == 200
+
+        async def has_resumed(killed: psutil.Process) -> bool:
+            """A request of the killed aria2c may still arrive, so a request alone doesn't show that a new one runs."""
+            with suppress(ValueError):
+                return await node.aria2c() != killed and any("Range" in seen for seen in origin.seen[FILM])
+            return False
+
         for _ in range(ISOLATE_AFTER + 1):
-            (await node.aria2c()).kill()
+            aria2c = await node.aria2c()
+            aria2c.kill()
             origin.seen.clear()
-            await until(lambda: any("Range" in seen for seen in origin.seen[FILM]), "it is resumed", timeout=30)
+            await until(partial(has_resumed, aria2c), "it is resumed", timeout=30)
         origin.throttle(FILM, None)
         [done] = await cluster.finished([task], timeout=60)
         assert (done["failures"], [file["path"] for file in done["files"]]) == ([], ["new.mkv"])
