@@ -188,7 +188,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, 
     if file is not None:
         given |= _read_file(file)
     given |= _read_environment(environment)
-    given |= {key: Given(value, COMMAND_LINE) for key, value in flags.items() if value not in (None, [], {})}
+    given |= {key: Given(value, COMMAND_LINE) for key, value in flags.items() if value not in (None, (), [], {})}
     settings = _convert({key: value for key, (value, _) in given.items()}, COMMAND_LINE)
     if error := _find_error(settings):
         key, reason = error

@@ -39,6 +39,19 @@ async def is_removed(by: Node, name: str, *, force: bool = False) -> tuple[int, 
     return await by.call("DELETE", f"/nodes/{name}{'?force=true' if force else ''}")
 
 
+async def test_lists_come_from_the_environment_and_the_config_file(tmp_path: Path) -> None:
+    """Docker Compose names the nodes to join in this way."""
+    (file := tmp_path / "node.toml").write_text('allow_host = ["downloads.example"]')
+    async with cluster(tmp_path, 1) as made:
+        [first] = made.nodes
+        node = Node("node2", tmp_path, first.cluster)
+        await node.start("--no-mdns", "--config", str(file), env={"ARIACLUSTER_JOIN": first.address})
+        made.nodes.append(node)
+        await node.ready()
+        assert (await node.get("/status"))[1]["cluster"]["leader"]["name"] == first.name
+        assert (await node.call("GET", "/status", headers={"Host": "downloads.example"}))[0] == 200
+
+
 async def test_learner_replaces_a_removed_dead_voter(tmp_path: Path) -> None:
     async with cluster(tmp_path) as made:
         await another(made, tmp_path, 4)
