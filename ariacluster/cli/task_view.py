@@ -30,13 +30,12 @@ def piece_map(pieces: str, count: int, width: int) -> list[str]:
     `pieces` is aria2's `bitfield`: hexadecimal, the highest bit is the first piece, missing digits are 0.
     """
     width = max(1, width)
-    done = [bit == "1" for digit in pieces for bit in f"{int(digit, 16):04b}"][:count]
-    done += [False] * (count - len(done))
+    bits = "".join(f"{int(digit, 16):04b}" for digit in pieces)
     cells = min(count, width * MAX_ROWS)
     shades = []
     for cell in range(cells):
-        part = done[cell * count // cells : (cell + 1) * count // cells]
-        share = sum(part) / len(part)
+        start, stop = cell * count // cells, (cell + 1) * count // cells
+        share = bits.count("1", start, stop) / (stop - start)
         # "None" and "all" must be exact; everything else is in between.
         middle = 1 + min(int(share * (len(SHADES) - 2)), len(SHADES) - 3)
         shades.append(SHADES[-1] if share == 1 else SHADES[0] if share == 0 else SHADES[middle])

@@ -127,6 +127,10 @@ def test_piece_map_fits_the_width(count: int, width: int) -> None:
     assert set("".join(piece_map("", count, width))) == {SHADES[0]}
 
 
+def test_piece_map_takes_no_memory_for_a_false_count() -> None:
+    assert len(piece_map("ff", 2**62, 10)) == 8
+
+
 def test_piece_map_shows_a_single_missing_piece() -> None:
     assert piece_map("ff7f", 16, 4) == ["████", "████", "·███", "████"]
     (row,) = piece_map("f" * 249 + "e", 1000, 125)[:1]
