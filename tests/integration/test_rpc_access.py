@@ -1,4 +1,4 @@
-"""Who may use aria2's RPC and what a request may cost; what a node on loopback trusts."""
+"""Access to aria2's RPC, the budget of a request, and the trust of a node on loopback."""
 
 import asyncio
 import base64

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from ariacluster.domain.cluster_choice import Membership
-from ariacluster.domain.commands import COMMAND_VERSION, Command, Register
+from ariacluster.domain.commands import COMMAND_VERSION, Command, Register, Submit
 from ariacluster.domain.member import Member, StatusReport
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
@@ -278,6 +278,14 @@ class FakeSite:
                 if node.consensus.status().leader
             )
         )
+
+
+async def site_with_tasks(count: int) -> FakeSite:
+    """Return a site with the node `m` and this many pending tasks."""
+    site = FakeSite()
+    await site.up("m")
+    await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(count)))
+    return site
 
 
 async def until(condition: Callable[[], bool], within_s: float = 5.0) -> None:

@@ -4,14 +4,12 @@ import socket
 
 import pytest
 
-from ariacluster.domain.commands import Submit
-from ariacluster.domain.task import TaskSpec
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import quotas
 from ariacluster_node.api.aria2_rpc import response, secret
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
-from tests.support.fake_site import FakeSite
+from tests.support.fake_site import FakeSite, site_with_tasks
 from tests.unit.test_api_aria2_rpc import served
 
 
@@ -60,10 +58,7 @@ def test_socket_on_all_addresses_is_not_on_loopback() -> None:
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("m")
-    await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(100)))
-    return site
+    return await site_with_tasks(100)
 
 
 async def test_single_call_stays_within_the_budget(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,13 +7,12 @@ from contextlib import contextmanager
 import msgspec
 import pytest
 
-from ariacluster.domain.commands import Submit
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import V4, read_metalink
-from ariacluster.domain.task import Result, TaskSpec
+from ariacluster.domain.task import Result
 from ariacluster.protocol.requests import BulkRequest, ImportRequest, TaskCreate, TaskFilter, TaskPatch
 from ariacluster_node.api.aria2_rpc import response, status, xml_rpc
-from tests.support.fake_site import FakeSite, SiteNode
+from tests.support.fake_site import FakeSite, SiteNode, site_with_tasks
 from tests.unit.test_api_aria2_rpc import served
 
 PENDING = TaskFilter(state=["pending"])
@@ -21,10 +20,7 @@ PENDING = TaskFilter(state=["pending"])
 
 @pytest.fixture
 async def site() -> FakeSite:
-    site = FakeSite()
-    await site.up("m")
-    await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(100)))
-    return site
+    return await site_with_tasks(100)
 
 
 @pytest.fixture

@@ -77,7 +77,7 @@ class Services:
 SERVICES: web.AppKey[Services] = web.AppKey("services", Services)
 
 STALE_READ: web.RequestKey[bool] = web.RequestKey("stale_read", bool)
-"""Whether the request is answered from a copy that no leader has confirmed."""
+"""True if the request is answered from a table that no leader has confirmed."""
 
 
 def error_response(error: AriaClusterError) -> web.Response:

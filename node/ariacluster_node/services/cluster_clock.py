@@ -39,7 +39,7 @@ class ClusterClock:
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether this machine's clock was compared with others, and all of them are right."""
+        """Return whether this machine's clock was compared with others, and all of them are right."""
         return self.is_agreed and bool(self._clocks) and not self.wrong_clocks("")
 
     def compare(self, node: str, time: int, agreed_time: int = 0) -> None:

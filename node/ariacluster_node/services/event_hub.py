@@ -85,7 +85,7 @@ class Subscription:
 
     @property
     def is_behind(self) -> bool:
-        """Whether it has no room for a frame with new tasks."""
+        """Return whether the subscriber has too much unread to get a frame with new tasks."""
         return self._size > NEW_TASKS_BYTES // 2
 
     def follow(self, watch: Iterable[str], top: int) -> None:
