@@ -1,6 +1,8 @@
 """aria2 behind the egress proxy. Here 127.0.0.2 is the machine's own address, and 127.0.0.1 one in the network."""
 
 import asyncio
+import base64
+import contextlib
 import gzip
 import hashlib
 import random
@@ -20,6 +22,7 @@ from ariacluster.domain.document_file import DocumentFile, file_of
 from ariacluster.domain.metalink import V4
 from ariacluster.domain.reconcile import Download
 from ariacluster_node.adapters.aria2 import egress_proxy as egress_module
+from ariacluster_node.adapters.aria2 import egress_tunnel
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags
 from ariacluster_node.adapters.aria2.downloader import Aria2Downloader
 from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
@@ -379,3 +382,29 @@ async def test_redirects_that_aria2_misreads_are_followed(bench: Bench) -> None:
 async def test_delay_that_a_busy_server_asks_for_is_reported(bench: Bench) -> None:
     async with responding("HTTP/1.1 429 Busy\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n") as url:
         assert (await bench.download(url)).retry_after == 7_000
+
+
+@pytest.mark.parametrize("limit", ["MAX_SILENT", "MAX_PER_DOWNLOAD", "MAX_TUNNELS"])
+async def test_other_program_has_only_a_share_of_the_connections(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(egress_tunnel, limit, 20)
+    monkeypatch.setattr(egress_tunnel, "REQUEST_TIMEOUT_S", 600)
+    async with (
+        bench.downloader._egress.proxies_for({}, ("localhost:1",)) as proxies,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        proxy, readers = urlsplit(proxies["http"]), []
+        login = base64.b64encode(f"{proxy.username}:http".encode()).decode()
+        request = (
+            f"CONNECT {urlsplit(bench.origin.url('/')).netloc} HTTP/1.1\r\nProxy-Authorization: Basic {login}\r\n\r\n"
+        )
+        for _ in range(50):
+            reader, writer = await asyncio.open_connection(proxy.hostname, proxy.port)
+            stack.callback(writer.close)
+            readers.append(reader)
+            if limit != "MAX_SILENT":
+                writer.write(request.encode())
+                await reader.readuntil(b"\r\n\r\n")
+        await until(lambda: sum(reader.at_eof() for reader in readers) == 30, "the oldest are closed")
+        assert (await bench.download(bench.origin.url("/bytes/1000/a"))).status == "complete"

@@ -27,7 +27,7 @@ from ariacluster.domain.url_parser import Url, decoded, split
 from ariacluster.protocol.allowed_networks import contains, is_local, is_own_name, is_this_machine
 from ariacluster_node.adapters.aria2 import torrent_padding
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, has_cookie_header, options_of
-from ariacluster_node.adapters.aria2.egress_tunnel import Tunnel
+from ariacluster_node.adapters.aria2.egress_tunnel import Tunnel, TunnelLimiter
 from ariacluster_node.adapters.aria2.response_log import REFUSED_STATUS, ResponseLog, Visitor, site_of
 
 log = structlog.get_logger()
@@ -175,6 +175,7 @@ class EgressProxy:
         self._allow_local = allow_local
         self._proxies = proxies or {}
         self._listeners: dict[Route, _Listener] = {}
+        self._limiter = TunnelLimiter()
         self._exposed: weakref.WeakKeyDictionary[Tunnel, tuple[str, Visitor]] = weakref.WeakKeyDictionary()
         """Site and visitor of the tunnels in which aria2 sends shared cookies through the proxy of a task."""
         self._padding: web.AppRunner | None = None
@@ -268,7 +269,9 @@ class EgressProxy:
             if route not in self._listeners:
                 tunnels: set[Tunnel] = set()
                 handle = functools.partial(self._handle, route)
-                server = await asyncio.get_running_loop().create_server(lambda: Tunnel(handle, tunnels), "127.0.0.1", 0)
+                server = await asyncio.get_running_loop().create_server(
+                    lambda: Tunnel(handle, tunnels, self._limiter), "127.0.0.1", 0
+                )
                 self._listeners[route] = _Listener(server, tunnels, set())
             self._listeners[route].gids.add(gid)
             port = self._listeners[route].server.sockets[0].getsockname()[1]
@@ -290,6 +293,7 @@ class EgressProxy:
         if (found := _REQUEST.match(request)) is None or not self._is_admitted(route, gid):
             tunnel.abort()
             return
+        self._limiter.add(tunnel, gid)
         is_tunnel, address = found[1] == b"CONNECT", found[2].decode("latin-1")
         target = split(f"{scheme}://{address}" if is_tunnel else address)
         proxy = None if target.host == torrent_padding.HOST else route.proxy_for(target)
@@ -318,7 +322,7 @@ class EgressProxy:
     async def _connect(self, route: Route, tunnel: Tunnel, target: Url, proxy: Proxy | None) -> socket.socket:
         """Connect to the target or its proxy. Raises `Refusal`."""
         if target.host == torrent_padding.HOST and self._padding is not None:
-            return await self._dial(*self._padding.addresses[0], allow_local=True)
+            return await torrent_padding.connect(self._padding)
         if not route.allows(target):
             raise Refusal(OTHER_SERVER)
         if target.scheme != "ftp" or proxy:  # otherwise aria2 doesn't speak HTTP

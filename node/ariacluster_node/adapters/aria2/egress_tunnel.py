@@ -4,9 +4,19 @@ import asyncio
 import re
 import socket
 import struct
+from collections import Counter
 from collections.abc import Callable, Coroutine
 
 REQUEST_TIMEOUT_S = 10.0
+
+MAX_SILENT = 1024
+"""Connections without a request yet, on all ports. Any program can connect, and aria2 may start 1,000 downloads at once."""
+
+MAX_PER_DOWNLOAD = 512
+"""Twice the connections that aria2 may open for a download."""
+
+MAX_TUNNELS = 6000
+"""Each takes two of the node's 16,384 file descriptors."""
 
 MAX_HEAD_BYTES = 64 * 1024
 """More than the link and the headers of any task, or the headers of any response."""
@@ -88,14 +98,45 @@ class _FtpControlEnd(_End):
         super().data_received(data)
 
 
+class TunnelLimiter:
+    """Closes old tunnels when there are too many. All clients are on loopback, so they are told apart by their download."""
+
+    def __init__(self) -> None:
+        self._gids: dict[Tunnel, str] = {}
+        self._counts: Counter[str] = Counter()
+
+    def add(self, tunnel: "Tunnel", gid: str = "") -> None:
+        """Count a new tunnel, and again once its download is known."""
+        self.discard(tunnel)
+        self._gids[tunnel] = gid
+        self._counts[gid] += 1
+        if self._counts[gid] <= (MAX_PER_DOWNLOAD if gid else MAX_SILENT):
+            if len(self._gids) <= MAX_TUNNELS:
+                return
+            [(gid, _)] = self._counts.most_common(1)
+        oldest = next(other for other, known in self._gids.items() if known == gid)
+        self.discard(oldest)
+        oldest.abort()
+
+    def discard(self, tunnel: "Tunnel") -> None:
+        if (gid := self._gids.pop(tunnel, None)) is not None:
+            self._counts[gid] -= 1
+            if not self._counts[gid]:
+                del self._counts[gid]
+
+
 class Tunnel(_End):
     """The end at aria2. `handle` gets the request, and must call `join` or close the transport. The tunnel is in `tunnels`
     while it is open."""
 
     def __init__(
-        self, handle: Callable[["Tunnel", bytes], Coroutine[None, None, None]], tunnels: set["Tunnel"]
+        self,
+        handle: Callable[["Tunnel", bytes], Coroutine[None, None, None]],
+        tunnels: set["Tunnel"],
+        limiter: TunnelLimiter,
     ) -> None:
         super().__init__()
+        self._limiter = limiter
         self._handle = handle
         self._tunnels = tunnels
         self._request = b""
@@ -128,6 +169,7 @@ class Tunnel(_End):
         super().connection_made(transport)
         self._tunnels.add(self)
         self._deadline = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
+        self._limiter.add(self)
 
     def data_received(self, data: bytes) -> None:
         if self._handler is not None:
@@ -146,4 +188,5 @@ class Tunnel(_End):
         if self._handler is not None:
             self._handler.cancel()
         self._tunnels.discard(self)
+        self._limiter.discard(self)
         super().connection_lost(exc)

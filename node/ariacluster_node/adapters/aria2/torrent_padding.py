@@ -3,6 +3,9 @@
 aria2 doesn't know that they hold only zeros. Real web seeds don't have them, so it could never complete their pieces.
 """
 
+import asyncio
+import socket
+
 from aiohttp import web
 
 HOST = "padding.invalid"
@@ -16,13 +19,24 @@ def url_of(size: int) -> str:
 
 
 async def serve() -> web.AppRunner:
-    """Start the server on a free loopback port."""
+    """Start the server. It has no port, which other programs could use: see `connect`."""
     app = web.Application()
     app.router.add_get("/{size:[0-9]{1,9}}", _send_zeros)
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, handler_cancellation=True)
     await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
     return runner
+
+
+async def connect(runner: web.AppRunner) -> socket.socket:
+    """Return a new connection to the server."""
+    assert runner.server is not None
+    client, server = socket.socketpair()
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(runner.server, server)
+    except BaseException:
+        client.close()
+        raise
+    return client
 
 
 async def _send_zeros(request: web.Request) -> web.StreamResponse:
