@@ -191,6 +191,39 @@ async def test_handled_input_counts_no_longer(site: Site) -> None:
                 assert "result" in await response.json(content_type=None)
 
 
+async def test_session_that_does_not_read_is_closed(site: Site) -> None:
+    path = "/_nicegui_ws/socket.io/?EIO=4&transport=polling"
+    connector = aiohttp.TCPConnector(local_addr=("127.0.0.11", 0))
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{site.app_port}", connector=connector) as session:
+
+        async def call(method: str, *packets: str) -> tuple[int, str]:
+            async with session.request(method, path, data="\x1e".join(packets) or None) as response:
+                return response.status, await response.text()
+
+        path += "&sid=" + json.loads((await call("GET"))[1][1:])["sid"]
+        # The answer to an unknown namespace repeats its name. Attachments would be kept, and swallow the next packet.
+        await call("POST", f"40/{'a' * 900_000},")
+        await call("POST", "40")
+        assert (await call("GET"))[1].startswith("40{")
+        await call("POST", '459-["event"]', "40/b,")
+        assert (await call("GET"))[1].startswith("44/b,")
+        for _ in range(600):
+            if (await call("POST", *15 * [f"40/{'a' * 1_900},"]))[0] != 200:
+                break
+        else:
+            pytest.fail("the answers pile up")
+    await check_others_are_served(site)
+
+
+async def test_pings_of_a_visitor_who_does_not_read_get_no_answer(site: Site) -> None:
+    headers = "".join(f"{name}: {value.decode()}\r\n" for name, value in UPGRADE.items())
+    head = f"GET /_nicegui_ws/socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"
+    pings, close = 300_000 * (b"\x89\xfd" + bytes(4 + 125)), b"\x88\x80" + bytes(4)
+    with Host("127.0.0.12") as greedy:
+        reader = await greedy.send_more(site.app_port, head, pings + close)
+        assert len(await reader.read()) < 0.9 * len(pings)
+
+
 async def test_visitor_of_many_pages_is_refused_alone(site: Site) -> None:
     for path in ("/_nicegui_ws/socket.io/?EIO=4&transport=polling", "/settings"):
 

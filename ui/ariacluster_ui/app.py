@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import structlog
-from nicegui import Client, __version__, app, ui
+from nicegui import Client, __version__, app, core, ui
 from nicegui.server import Server
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
@@ -275,6 +275,7 @@ def serve(
 
 def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
     quotas.limit_connections(server.config)
+    quotas.limit_messages(core.sio)
     run(server, sockets=[listener])
 
 

@@ -1,7 +1,9 @@
 """Each visitor's share of the web app. The node sees all visitors as one client, so their share of it is set here, too."""
 
 import asyncio
-from collections.abc import Iterable
+import re
+import weakref
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any
 
@@ -26,8 +28,20 @@ SESSIONS = (100, 400)
 UPLOAD_BYTES = (32 * 1024 * 1024, 128 * 1024 * 1024)
 """Uploads that are being received or checked."""
 
+UNSENT_BYTES = (16 * 1024 * 1024, 64 * 1024 * 1024)
+"""Messages of Socket.IO that wait for the browser."""
+
+SMALL_BACKLOG_BYTES = 256 * 1024
+"""A session with no more unsent bytes than this is never closed for the memory that others take."""
+
+PACKET_OVERHEAD_BYTES = 1024
+"""Memory that a waiting message takes besides its text."""
+
 MAX_MESSAGE_BYTES = 1_000_000
 """Size of a WebSocket message. Socket.IO has the same limit, but checks it when the message is in memory."""
+
+_USUAL_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
+"""Only the events of a page may be long. Socket.IO and NiceGUI keep or repeat parts of other packets, and all attachments."""
 
 REFUSAL = "request.many_requests"
 
@@ -42,6 +56,49 @@ def check_sessions(addresses: Iterable[str]) -> None:
         quota.take(address)
     if not quota.take(visitor.get()):
         raise Overloaded(REFUSAL)
+
+
+def address_of(session: Mapping[str, Any]) -> str:
+    """Return the visitor of a session of Socket.IO."""
+    return str((session["asgi.scope"].get("client") or ("",))[0])
+
+
+def limit_messages(server: Any) -> None:
+    """Limit the memory that the sessions of a Socket.IO server take. Its queues have no limit."""
+    engine = server.eio
+    receive, send = engine.handlers["message"], engine.send_packet
+    visitors, sessions = Quota(*UNSENT_BYTES), Quota(SMALL_BACKLOG_BYTES)
+
+    async def receive_usual(sid: str, data: object) -> None:
+        if sid in server.environ and isinstance(data, str) and _USUAL_PACKET.match(data):
+            await receive(sid, data)
+
+    def release(address: str, sid: str, size: int) -> None:
+        visitors.release(address, size)
+        sessions.release(sid, size)
+
+    async def send_counted(sid: str, packet: Any) -> None:
+        if sid not in server.environ or (socket := engine.sockets.get(sid)) is None:
+            return
+        address, size = address_of(server.environ[sid]), len(packet.data) + PACKET_OVERHEAD_BYTES
+        weakref.finalize(packet, release, address, sid, size)  # the library doesn't tell when it has sent or dropped it
+        if any([visitors.take(address, size), sessions.take(sid, size)]):
+            await send(sid, packet)
+            return
+        await socket.close(wait=False, abort=True)
+        while not socket.queue.empty():
+            socket.queue.get_nowait()
+            socket.queue.task_done()
+        socket.queue.put_nowait(None)  # ends the WebSocket, so that the page connects again
+
+    engine.on("message", receive_usual)
+    engine.send_packet = send_counted
+
+
+class _WebSocket(WSProtocol):
+    def handle_ping(self, event: Any) -> None:
+        if self.writable.is_set():  # or the answers to a client that doesn't read would pile up
+            super().handle_ping(event)
 
 
 def limit_connections(config: uvicorn.Config) -> None:
@@ -71,6 +128,6 @@ def limit_connections(config: uvicorn.Config) -> None:
             super().connection_lost(exc)
 
     config.http = type("Http", (Counted, H11Protocol), {})  # httptools, the default, has no limit for headers
-    config.ws = type("WebSocket", (Counted, WSProtocol), {})
+    config.ws = type("WebSocket", (Counted, _WebSocket), {})
     config.ws_max_size = MAX_MESSAGE_BYTES
     config.ws_per_message_deflate = False  # wsproto would expand a message before its size is checked

@@ -99,7 +99,7 @@ class SecurityMiddleware:
         else:
             try:
                 if scope["path"].startswith(SOCKET_PATH.rstrip("/")) and not _has_session(scope):
-                    quotas.check_sessions(_address_of(session["asgi.scope"]) for session in core.sio.environ.values())
+                    quotas.check_sessions(map(quotas.address_of, core.sio.environ.values()))
                 await self._app(scope, receive, _adding_headers(send))
             except Overloaded as error:
                 await _refuse(scope, receive, send, translate(error.message), error.status)
@@ -116,10 +116,6 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, reason: str, statu
 def _has_session(scope: Scope) -> bool:
     """Return whether a request to Socket.IO belongs to a session. Any other opens one, which outlasts the connection."""
     return "sid" in parse_qs(scope.get("query_string", b"").decode("latin-1"))
-
-
-def _address_of(scope: Scope) -> str:
-    return str((scope.get("client") or ("",))[0])
 
 
 def _is_possible(scope: Scope) -> bool:
