@@ -14,7 +14,10 @@ import pytest_asyncio
 from yarl import URL
 
 from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.protocol import routes
+from ariacluster.protocol.peers import peer_token
 from ariacluster_ui.quotas import CONNECTIONS
+from tests.integration.test_attacks import admitted
 from tests.integration.test_files import fetch
 from tests.integration.test_odd_input import UPGRADE
 from tests.support import nodes, origin
@@ -176,6 +179,28 @@ async def test_sender_of_unfinished_input_is_refused_alone(site: Site, kind: str
         await asyncio.gather(*reads, return_exceptions=True)
         assert closed
         await check_others_are_served(site)
+
+
+async def test_decoded_requests_count_against_the_share(site: Site) -> None:
+    # The id comes back. Nobody reads it, so the request stays in progress.
+    call = json.dumps({"id": "a" * 8_000_000, "method": "aria2.getVersion", "params": [[]] * 120_000})
+    head = f"POST /jsonrpc HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(call)}\r\n\r\n"
+    with Host("127.0.0.13") as greedy:
+        lines = [await (await greedy.send(site.holder.port, head + call)).readline() for _ in range(3)]
+        assert [int(line[9:12]) for line in lines] == [200, 200, 503]
+
+
+async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:
+    token = peer_token(bytes.fromhex((await admitted(site.holder)).key), site.holder.address)
+    head = f"PUT {routes.PEER_DOCUMENT.format(digest='a' * 64)} HTTP/1.1\r\nHost: localhost\r\n{routes.PEER_KEY}: {token}\r\n"
+    request = f"{head}Content-Length: {MAX_DOCUMENT}\r\n\r\n{'a' * (MAX_DOCUMENT - 1)}"
+    with Host("127.0.0.14") as greedy:
+        reads = [asyncio.create_task((await greedy.send(site.holder.port, request)).readline()) for _ in range(5)]
+        answered, _ = await asyncio.wait(reads, timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        for read in reads:
+            read.cancel()
+        await asyncio.gather(*reads, return_exceptions=True)
+        assert answered
 
 
 async def test_handled_input_counts_no_longer(site: Site) -> None:

@@ -185,8 +185,13 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 
 
 def has_too_many_values(body: bytes) -> bool:
-    """Return whether JSON or XML would take far more memory than its text. Quick, and never too low."""
-    return sum(map(body.count, (b",", b"[", b"{", b"<"))) > MAX_VALUES
+    """Return whether JSON or XML would take far more memory than its text."""
+    return count_values(body) > MAX_VALUES
+
+
+def count_values(body: bytes) -> int:
+    """Estimate the number of values in JSON or XML. Quick, and never too low."""
+    return sum(map(body.count, (b",", b"[", b"{", b"<")))
 
 
 async def read_body(request: web.Request, max_bytes: int) -> bytes:

@@ -4,12 +4,11 @@ import asyncio
 
 from aiohttp import web
 
-from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.messages import message
 from ariacluster.protocol import partials as protocol
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.http import json_response
+from ariacluster_node.api.http import json_response, read_body
 from ariacluster_node.api.peers import require_member
 from ariacluster_node.ports.network import FileRange
 from ariacluster_node.services.copy_transfers import FileSender
@@ -46,12 +45,8 @@ def add_copy_routes(app: web.Application, sender: FileSender) -> None:
 @document_routes.put(paths.PEER_DOCUMENT)
 async def accept_document(request: web.Request) -> web.Response:
     require_member(request)
-    data = bytearray()
-    while part := await request.content.read(64 * 1024):
-        data += part
-        if len(data) > MAX_DOCUMENT:
-            raise PayloadTooLarge(message("document.too_large", most=MAX_DOCUMENT))
-    await request.app[DOCUMENTS].accept(request.match_info["digest"], bytes(data))
+    data = await read_body(request, MAX_DOCUMENT)
+    await request.app[DOCUMENTS].accept(request.match_info["digest"], data)
     return json_response({"message": "stored"})
 
 

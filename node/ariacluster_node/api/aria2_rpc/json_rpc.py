@@ -10,7 +10,7 @@ import msgspec
 from ariacluster_node.api.aria2_rpc.methods import Call
 from ariacluster_node.api.aria2_rpc.parameters import RpcError
 from ariacluster_node.api.aria2_rpc.response import Response, Syntax
-from ariacluster_node.api.http import has_too_many_values
+from ariacluster_node.api.http import MAX_VALUES, count_values
 
 PARSE_ERROR = RpcError("Parse error.", -32700)
 TOO_LARGE = RpcError("The request has too many values. Split it.", -32700)
@@ -30,9 +30,10 @@ SYNTAX = Syntax(
 async def answer(response: Response, text: bytes | str) -> int:
     """Answer a request or a batch, whose calls run in order. Return the HTTP status."""
     text = text.encode(errors="replace") if isinstance(text, str) else text
-    if has_too_many_values(text):
+    if (values := count_values(text)) > MAX_VALUES:
         return _add_error(response, None, TOO_LARGE)
     try:
+        response.hold_values(values)
         request = msgspec.json.decode(text)
         if not isinstance(request, dict | list):
             is_number = isinstance(request, int | float) and not isinstance(request, bool)

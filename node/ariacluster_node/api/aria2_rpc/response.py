@@ -26,6 +26,9 @@ RESERVED_BYTES = 320
 MIN_ITEM_BYTES = 128
 """An item of a list counts at least this much. It takes time to describe a task, even if the client asks for no key of it."""
 
+FREE_VALUES, VALUE_BYTES = 1_000, 64
+"""Each further value of a request counts as this much memory. A small request is always decoded: its error needs its id."""
+
 TURN_S = 0.005
 """Time after which a response lets the event loop do other work."""
 
@@ -68,6 +71,14 @@ class Response:
         self._paused_s = 0.0
         """Processor time that others used during pauses."""
         self._turn_began = time.monotonic()
+
+    def hold_values(self, values: int) -> None:
+        """Count the memory of the decoded request, which stays until the response is complete. Raises `RpcError`."""
+        if values > FREE_VALUES:
+            try:
+                self._take_memory((values - FREE_VALUES) * VALUE_BYTES)
+            except Overloaded as error:
+                raise RpcError(error.detail) from None
 
     def reserve(self, calls: int, extra_bytes: int = 0) -> None:
         """Set aside room for calls before any of them runs. Raises `RpcError`."""
