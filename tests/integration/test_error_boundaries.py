@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
-from ariacluster.domain.metalink import V4
+from ariacluster.domain.metalink import MAX_FILES, V4
 from ariacluster_node.adapters.storage.safe_paths import remove
 from ariacluster_node.services.worker_completion import SMALL_FILE
 from tests.integration.test_copies import stored_on
@@ -182,3 +182,23 @@ async def test_linked_metalink_cannot_take_all_memory(tmp_path: Path) -> None:
         assert bad["status"] == "failed" and "crash" in bad["reason"], bad
         [good] = await cluster.finished([(await add(node, url=web.url("/bytes/100/small")))["id"]])
         assert good["status"] == "completed"
+
+
+async def test_linked_metalinks_are_followed_within_limits(tmp_path: Path) -> None:
+    async with origin.serving() as web, nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+
+        def publish(path: str, target: str, names: list[str]) -> str:
+            files = "".join(f'<file name="{name}"><url>{web.url(target)}</url></file>' for name in names)
+            return web.put(path, f'<metalink xmlns="{V4}">{files}</metalink>'.encode(), "application/metalink4+xml")
+
+        publish("/inner.meta4", "/bytes/100/small", ["small"])
+        urls = [
+            publish("/self.meta4", "/self.meta4", ["a.meta4", "b.meta4"]),
+            publish("/many.meta4", "/bytes/1/x", [str(number) for number in range(MAX_FILES + 1)]),
+            publish("/outer.meta4", "/inner.meta4", ["inner.meta4"]),
+        ]
+        [endless], [many], [nested] = [await cluster.finished([(await add(node, url=url))["id"]]) for url in urls]
+        assert endless["status"] == "failed" and "may list itself" in endless["reason"], endless
+        assert many["status"] == "failed" and "more than 10,000 files" in many["reason"], many
+        assert cluster.path(nested).read_bytes() == web.body("/bytes/100/small")

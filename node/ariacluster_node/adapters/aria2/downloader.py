@@ -19,10 +19,10 @@ from ariacluster.messages import message
 from ariacluster_node.adapters.aria2 import parallel_connections, torrent_padding, workarounds
 from ariacluster_node.adapters.aria2.binary import Program, locate
 from ariacluster_node.adapters.aria2.command_line import Aria2Flags, global_options
-from ariacluster_node.adapters.aria2.completion_check import BAD_TORRENT, IO_ERROR, Fault, check_all
+from ariacluster_node.adapters.aria2.completion_check import BAD_METALINK, BAD_TORRENT, IO_ERROR, Fault, check_all
 from ariacluster_node.adapters.aria2.download_options import Aria2Job, should_seed
 from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
-from ariacluster_node.adapters.aria2.linked_documents import continue_all
+from ariacluster_node.adapters.aria2.linked_documents import continue_all, excess_of
 from ariacluster_node.adapters.aria2.process import Aria2Process
 from ariacluster_node.adapters.aria2.response_log import Response, ResponseLog
 from ariacluster_node.adapters.aria2.rpc import Call, Refused, Rpc
@@ -82,7 +82,7 @@ class Aria2Downloader:
         self._limits: Aria2Limits | None = None
         self._jobs: dict[str, Aria2Job] = {}
         self._broken: dict[str, Download] = {}
-        """Downloads that count as failed because reading their state has raised an error."""
+        """Downloads that count as failed because they have grown too large, or reading their state has raised an error."""
         self._verified: set[str] = set()
         self._known_gids: set[str] = set()
         """GIDs that this aria2c may have; there is no need to look for others."""
@@ -227,8 +227,12 @@ class Aria2Downloader:
             download_speed=int(_value(stat)["downloadSpeed"]), upload_speed=int(_value(stat)["uploadSpeed"])
         )
         found = families(entries(map(_value, lists)), self._folders())
-        found = await continue_all(self._supervisor.rpc, self._egress, found, self._jobs)
-        found = await self._restart_corrected(found)
+        for gid, family in found.items():
+            if reason := excess_of(family):
+                self._broken[gid] = Download(gid=gid, status="error", error_code=BAD_METALINK, error_message=reason)
+        usable = {gid: family for gid, family in found.items() if gid not in self._broken}
+        usable = await continue_all(self._supervisor.rpc, self._egress, usable, self._jobs)
+        found |= await self._restart_corrected(usable)
         self._known_gids.update(found)
         self._ended = {
             gid: entry

@@ -15,6 +15,7 @@ import msgspec
 from ariacluster.domain.credentials import LOGIN_OPTIONS, is_trusted
 from ariacluster.domain.document_file import DocumentFile, decompress, file_of, may_be_torrent
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
+from ariacluster.domain.metalink import MAX_FILES
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
@@ -25,6 +26,22 @@ from ariacluster_node.adapters.aria2.status import Entry
 
 _HEAD_BYTES = 1024
 """Enough to decompress the first byte of a gzip file."""
+
+MAX_CHAIN = 4
+"""Documents that may lead to each other. aria2 would follow a Metalink that lists itself forever."""
+
+
+def excess_of(family: Sequence[Entry]) -> str:
+    """Return why the files that aria2 has found in linked Metalinks are too many to continue; empty if they are not."""
+    children = level = [entry for entry in family if entry.following]
+    for _ in range(MAX_CHAIN):
+        parents = {entry.following for entry in level}
+        level = [entry for entry in children if entry.gid in parents]
+    if level:
+        return message("metalink.invalid", reason=message("metalink.chain", most=MAX_CHAIN))
+    if len(children) > MAX_FILES:
+        return message("metalink.invalid", reason=message("metalink.many_files", most=MAX_FILES))
+    return ""
 
 
 async def continue_all(
