@@ -197,7 +197,7 @@ def local_time(ms: int, zone: str) -> datetime:
 def find_zone(name: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(name) if name else None
-    except (KeyError, ValueError, OSError):
+    except (KeyError, ValueError, OSError, RecursionError):  # it imports a package for each dot in the name
         return None
 
 

@@ -112,6 +112,7 @@ async def test_retry_delay_above_maximum_is_refused(
         ("data_cap", "1,5 TB"),
         ("time_zone", "../../etc/passwd"),
         ("time_zone", "Europe"),
+        pytest.param("time_zone", "a." * 400 + "/b", id="time_zone-dots"),
         ("notify", "syslog://localhost"),
         ("notify", "mailto://me@example.org?%70gppub=/etc/passwd"),
         ("notify", "ntfy://***abcdef"),
