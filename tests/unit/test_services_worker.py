@@ -949,6 +949,17 @@ async def test_task_that_crashes_aria2_is_found(site: FakeSite, monkeypatch: pyt
     assert node.downloader.crash_count < 9
 
 
+async def test_task_that_crashes_aria2_in_two_attempts_fails(site: FakeSite) -> None:
+    [node] = await site.up("a")
+    crash_on(node, A)
+    async with working(node):
+        await site.commit(*given(A, node))
+        await until(lambda: node.row(A)() == "pending")
+        await site.commit(Assign(A, 2, node.me.id, ""))
+        await until(lambda: len(node.task(A).failures) == 2)
+    assert node.row(A)() == "failed"
+
+
 async def test_single_crash_blames_no_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(aria2_crashes, "ISOLATION_S", 0.1)
     [node] = await site.up("a")
