@@ -122,6 +122,15 @@ async def test_aria2c_only_runs_while_it_has_downloads(tmp_path: Path, origin: O
         assert downloader.exit_count == 0
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+async def test_kill_does_not_count_as_crash(tmp_path: Path, origin: Origin, folder: Path, number: int) -> None:
+    async with running(tmp_path / "data", "", SupervisorTimings(check=30, first=30)) as downloader:
+        await add(downloader, Job(gid=A, urls=(origin.url("/bytes/100000000/a", rate=1_000),), folder=folder))
+        psutil.Process(downloader.pid).send_signal(number)
+        await until(lambda: downloader.exit_count, "aria2c has ended", timeout=30)
+        assert downloader.crash_count == 0
+
+
 async def test_rpc_secret_is_not_exposed(downloader: Aria2Downloader, tmp_path: Path) -> None:
     assert downloader.pid
     assert not [word for word in psutil.Process(downloader.pid).cmdline() if "secret=" in word]

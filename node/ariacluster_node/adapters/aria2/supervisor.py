@@ -13,6 +13,10 @@ from ariacluster_node.adapters.aria2.rpc import DOWN, Refused, Rpc
 
 log = structlog.get_logger()
 
+_KILLED = (-signal.SIGKILL, -signal.SIGTERM, 0, 7)
+"""Return codes after a signal from another program. aria2c handles SIGTERM, SIGINT and SIGHUP, and then exits with 7 if
+downloads are unfinished (aria2 manual, "Exit status")."""
+
 
 class SupervisorTimings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds: check interval, time until aria2c counts as hanging, first and longest restart delay, length of a stable run."""
@@ -125,7 +129,7 @@ class Aria2Supervisor:
         while True:
             since = clock()
             reason = await self._watch(aria2)
-            was_killed = aria2.process.returncode == -signal.SIGKILL
+            was_killed = aria2.process.returncode in _KILLED
             await aria2.end(gently=False)
             self._aria2 = None
             self._on_exit(was_killed)
