@@ -122,6 +122,14 @@ async def test_delete_keeps_changed_files_and_the_folder_of_the_task(root: Path,
     delete_published(root, listed)
 
 
+async def test_delete_passes_over_a_loop_of_links(root: Path, files: FileList) -> None:
+    (root / "loop").symlink_to("loop")
+    found = (root / "films" / "a.mkv").stat()
+    paths = ("loop/a.mkv", "films/a.mkv")
+    delete_published(root, [PublishedFile(path, found.st_size, found.st_mtime_ns) for path in paths])
+    assert not (root / "films" / "a.mkv").exists()
+
+
 async def test_delete_does_not_follow_links_out(root: Path, files: FileList) -> None:
     secret = root.parent / "secret"
     (root / "link").symlink_to(secret)

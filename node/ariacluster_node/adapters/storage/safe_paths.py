@@ -51,7 +51,7 @@ def missing_folders(root: Path, dir: str) -> list[str]:
         if missing or not os.path.lexists(here):
             missing.append(str(here.relative_to(root)))
             continue
-        real = here.resolve()
+        real = Path(os.path.realpath(here))
         if not real.is_relative_to(inside) or real.is_relative_to(reserved):
             raise Unavailable(message("storage.link_outside", path=here))
         if not here.is_dir():
@@ -67,7 +67,7 @@ def open_parent(root: Path, path: str) -> tuple[int, str]:
     """
     *above, name = split_path(path)
     inside = root.resolve()
-    folder = inside.joinpath(*above).resolve()
+    folder = Path(os.path.realpath(inside.joinpath(*above)))  # `resolve` raises RuntimeError for a loop of links
     if not folder.is_relative_to(inside) or folder.is_relative_to(inside / STAGING):
         raise _not_regular(root, path)
     descriptor = os.open(inside, _FOLDER)
