@@ -20,6 +20,10 @@ from ariacluster.messages import message
 MAX_NODES = 3
 """Different nodes on which a task may fail before the task itself is considered the cause."""
 
+MAX_CRASHING_ATTEMPTS = 2
+"""Attempts in which a task may crash aria2, which stops all downloads of a node. It keeps its partial data, because the node
+may be the cause: a stalled disk looks the same."""
+
 CRASH_WINDOW_MS = 5 * 60_000
 """A node that is lost this soon after it started a task may have been crashed by it."""
 
@@ -120,6 +124,8 @@ def next_attempt(
         return GiveUp(failure.message)
     if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
         return GiveUp(failure.message)  # the retry has found no other node
+    if sum(f.message.startswith("failure.crashes ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
+        return GiveUp(failure.message)
     if len(killed := {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}) >= MAX_NODES:
         attempts = [
             message("failure.lost_attempt", reason=f.message, seconds=round(f.ran / 1000)) for f in killed.values()

@@ -38,6 +38,7 @@ from ariacluster_node.ports.network import Probe
 from ariacluster_node.ports.storage import PublishRequest
 from ariacluster_node.services import actual_state, origin_checks, worker_completion, worker_reports
 from ariacluster_node.services import worker as worker_module
+from ariacluster_node.services.worker_reports import aria2_crashed
 from tests.support import processes
 from tests.support.control_file import control_file
 from tests.support.fake_origins import FakeOriginProbe
@@ -958,6 +959,14 @@ async def test_task_that_crashes_aria2_in_two_attempts_fails(site: FakeSite) -> 
         await site.commit(Assign(A, 2, node.me.id, ""))
         await until(lambda: len(node.task(A).failures) == 2)
     assert node.row(A)() == "failed"
+
+
+async def test_task_that_failed_by_crashes_keeps_its_partial_data(site: FakeSite) -> None:
+    [node] = await site.up("a")
+    await site.commit(*given(A, node), Start(A, 1))
+    await site.commit(aria2_crashed(node.task(A), 3), Assign(A, 2, node.me.id, ""))
+    await site.commit(aria2_crashed(node.task(A), 3))
+    assert (node.row(A)(), node.task(A).data_node) == ("failed", node.me.id)
 
 
 async def test_single_crash_blames_no_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

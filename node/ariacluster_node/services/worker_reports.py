@@ -75,12 +75,8 @@ def attempt_failed(
 
 
 def aria2_crashed(task: Task, crashes: int) -> Fail:
-    """Build the failure of a task that crashed aria2c `crashes` times on this node.
-
-    It gets only one more attempt, in case the node was the cause: every crash stops all downloads of a node.
-    """
-    is_repeated = any(failure.message.startswith("failure.crashes ") for failure in task.failures)
-    return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True, hopeless=is_repeated)
+    """Build the failure of a task that crashed aria2c `crashes` times on this node."""
+    return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True)
 
 
 def got_web_page(task: Task, *, fetched: int = 0) -> Fail:
