@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 import aiohttp
+import psutil
 import pytest
 import pytest_asyncio
 from yarl import URL
@@ -188,6 +189,19 @@ async def test_decoded_requests_count_against_the_share(site: Site) -> None:
     with Host("127.0.0.13") as greedy:
         lines = [await (await greedy.send(site.holder.port, head + call)).readline() for _ in range(3)]
         assert [int(line[9:12]) for line in lines] == [200, 200, 503]
+
+
+async def test_many_batches_of_a_client_wait_for_their_turn(site: Site) -> None:
+    body = json.dumps({"tasks": [{}] * 3_000})
+    head = "POST /tasks/batch HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+    head += f"Content-Length: {len(body)}\r\n\r\n"
+    process = psutil.Process(site.other.process.pid)
+    before = process.memory_info().rss
+    with Host("127.0.0.15") as greedy:
+        readers = [await greedy.send(site.other.port, head + body) for _ in range(150)]
+        assert (await readers[0].readline())[9:12] == b"200"
+        assert process.memory_info().rss - before < 100_000_000
+        await check_others_are_served(site)
 
 
 async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:

@@ -1,7 +1,9 @@
 """Parse requests strictly and build responses; the services that handlers use."""
 
 import asyncio
-from collections.abc import Mapping
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
@@ -169,11 +171,33 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 
     Only `application/json` is accepted: browsers don't send that to another site without a CORS preflight request.
     """
+    return _decode(await _read_json(request, max_bytes), body_type)
+
+
+@asynccontextmanager
+async def parsing_in_turn(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY) -> AsyncIterator[T]:
+    """Like `parse_body`, for a request about many tasks. It waits as text while the client has too many in progress."""
+    body = await _read_json(request, max_bytes)
+    async with quotas.turn_of(request):
+        began = time.thread_time()
+        try:
+            value = _decode(body, body_type)
+        finally:
+            # Decoding can't pause. Leave time for other work even if the client uses all its turns for that.
+            await asyncio.sleep(quotas.MAX_LISTS * (time.thread_time() - began))
+        yield value
+
+
+async def _read_json(request: web.Request, max_bytes: int) -> bytes:
     if request.content_type != "application/json":
         raise UnsupportedMediaType("request.content_type")
     body = await read_body(request, max_bytes)
     if has_too_many_values(body):
         raise PayloadTooLarge(message("request.many_values", most=MAX_VALUES))
+    return body
+
+
+def _decode(body: bytes, body_type: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=body_type)
     except msgspec.ValidationError as error:

@@ -30,6 +30,7 @@ from ariacluster_node.api.http import (
     json_response,
     paging_headers,
     parse_body,
+    parsing_in_turn,
     read_response,
     read_services,
     split_commas,
@@ -120,9 +121,9 @@ async def submit(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def batch(request: web.Request) -> web.Response:
-    body = await parse_body(request, BatchRequest, max_bytes=MAX_BATCH_BYTES)
-    submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
-    return json_response(await submissions.submit_all(body.tasks, key, by_owner=_is_from_owner(request)))
+    async with parsing_in_turn(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
+        submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
+        return json_response(await submissions.submit_all(body.tasks, key, by_owner=_is_from_owner(request)))
 
 
 @routes.operation(
@@ -136,8 +137,8 @@ async def batch(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def import_list(request: web.Request) -> web.Response:
-    body = await parse_body(request, ImportRequest, max_bytes=MAX_BATCH_BYTES)
-    return json_response(await request.app[SERVICES].submissions.import_list(body, _idempotency_key(request)))
+    async with parsing_in_turn(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
+        return json_response(await request.app[SERVICES].submissions.import_list(body, _idempotency_key(request)))
 
 
 @routes.operation(
@@ -150,11 +151,11 @@ async def import_list(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def bulk(request: web.Request) -> web.Response:
-    body = await parse_body(request, BulkRequest)
-    services = await write_services(request)
-    if body.action == "move":
-        await services.heartbeats.refresh()
-    return json_response(await services.bulk_actions.run_action(body))
+    async with parsing_in_turn(request, BulkRequest) as body:
+        services = await write_services(request)
+        if body.action == "move":
+            await services.heartbeats.refresh()
+        return json_response(await services.bulk_actions.run_action(body))
 
 
 @routes.operation(
