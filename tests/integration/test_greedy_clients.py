@@ -254,6 +254,24 @@ async def test_session_that_does_not_read_is_closed(site: Site) -> None:
     await check_others_are_served(site)
 
 
+async def test_page_that_floods_the_web_app_with_events_is_disconnected(site: Site) -> None:
+    event = "42" + json.dumps(["event", {"client_id": "", "args": ["a" * 900_000]}], separators=(",", ":"))
+    async with (
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.16", 0))) as session,
+        session.ws_connect(
+            f"http://127.0.0.1:{site.app_port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
+        ) as page,
+    ):
+        await page.send_str("40")
+        with contextlib.suppress(ConnectionError):
+            for _ in range(100):
+                await page.send_str(event)
+            await page.send_str("40/last,")
+        async for answer in page:
+            assert "/last" not in str(answer.data)
+    await check_others_are_served(site)
+
+
 async def test_pings_of_a_visitor_who_does_not_read_get_no_answer(site: Site) -> None:
     headers = "".join(f"{name}: {value.decode()}\r\n" for name, value in UPGRADE.items())
     head = f"GET /_nicegui_ws/socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"

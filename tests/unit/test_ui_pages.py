@@ -9,7 +9,7 @@ import pytest
 from nicegui import Client
 
 from ariacluster_ui import app
-from ariacluster_ui.dialog import Dialog
+from ariacluster_ui.dialog import MAX_OPEN, Dialog
 from ariacluster_ui.widgets import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
@@ -68,6 +68,13 @@ class TestNodes:
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
         await visitor.emit(AppFrame, "undo", toast["id"])
         await until(lambda: cluster.write_requests[-1][1].endswith("/undrain"), "draining is undone")
+
+    async def test_dialogs_do_not_pile_up(self, cluster: DemoCluster, visitor: Visitor) -> None:
+        await visitor.open("/nodes")
+        for node in [cluster.nodes[0]] * 2 * MAX_OPEN + [cluster.nodes[1]]:
+            await visitor.emit(NodeCards, "action", {"action": "drain", "id": node.id})
+        await until(lambda: any(node.name in one.props["heading"] for one in visitor.all(Dialog)), "the last is open")
+        assert len(visitor.all(Dialog)) == MAX_OPEN
 
     async def test_invalid_limit_is_reported_in_the_dialog(self, cluster: DemoCluster, visitor: Visitor) -> None:
         node = cluster.nodes[1]

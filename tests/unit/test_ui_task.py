@@ -294,3 +294,8 @@ class TestAddDialog:
         assert larger.status_code == 413 and "larger than 15 MB" in larger.json()["detail"]
         other = await client.post("/ui/uploads", content=b"<html>")
         assert other.status_code == 400 and "Metalink" in other.json()["detail"]
+
+
+def test_check_of_too_many_lines_stops_early() -> None:
+    checked = check_text("a\n" * 200_000)
+    assert (checked["links"], checked["invalid"]) == (0, 1)

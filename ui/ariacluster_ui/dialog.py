@@ -13,6 +13,9 @@ from ariacluster_ui.i18n import translate
 Field = Mapping[str, Any]
 Submit = Callable[[dict[str, Any]], Awaitable[None]]
 
+MAX_OPEN = 5
+"""Dialogs of one tab. A user sees one or two, but a script could open any number."""
+
 
 class Dialog(VueComponent, script="controls/dialog"):
     """Emits `confirm` with the values of its fields, or `cancel`."""
@@ -63,7 +66,10 @@ def open_dialog(
     `submit` gets the values of the fields. If it raises one of our errors, the dialog stays open and shows it.
     Without `action` and `submit`, the dialog only has a Close button.
     """
-    with ui.context.client.content:
+    content = ui.context.client.content
+    if len(others := [child for child in content if isinstance(child, Dialog)]) >= MAX_OPEN:
+        others[0].delete()
+    with content:
         dialog = Dialog(
             heading=heading,
             text=text,

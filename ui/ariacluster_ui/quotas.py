@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 import weakref
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
@@ -12,7 +13,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster.protocol.quotas import Quota, oldest_of_greediest
+from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
 
 # Pairs are the limits for one visitor and for all.
 
@@ -40,8 +41,23 @@ PACKET_OVERHEAD_BYTES = 1024
 MAX_MESSAGE_BYTES = 1_000_000
 """Size of a WebSocket message. Socket.IO has the same limit, but checks it when the message is in memory."""
 
+EVENT_BURST_S, EVENT_SHARE = 3.0, 0.5
+"""Processor time that the events of a visitor's pages may take at once, and their share of the time in the long run."""
+
+MIN_EVENT_S = 0.005
+"""An event counts at least this much, because its handler may continue later."""
+
+EVENT_BYTES_PER_S = 3_000_000
+"""An event also counts by its size: handlers keep it while they wait, and NiceGUI keeps their answers for a minute."""
+
+CONTAINER_BYTES = 30
+"""Size that each list or object in an event adds."""
+
 _USUAL_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
 """Only the events of a page may be long. Socket.IO and NiceGUI keep or repeat parts of other packets, and all attachments."""
+
+_ACK = re.compile(r'2\["ack",\{"client_id":"[\w-]+","next_message_id":\d+\}\]')
+"""Every open page sends this regularly. It is free, like connecting, so that many tabs don't use up the budget."""
 
 REFUSAL = "request.many_requests"
 
@@ -63,27 +79,61 @@ def address_of(session: Mapping[str, Any]) -> str:
     return str((session["asgi.scope"].get("client") or ("",))[0])
 
 
+class _EventBudget:
+    """A leaky bucket for each visitor."""
+
+    def __init__(self) -> None:
+        self._empty_at: dict[str, float] = {}
+
+    def is_spent(self, address: str) -> bool:
+        return (self._empty_at.get(client_of(address), 0) - time.monotonic()) * EVENT_SHARE > EVENT_BURST_S
+
+    def spend(self, address: str, event: str, work_s: float) -> None:
+        now, client = time.monotonic(), client_of(address)
+        size = len(event) + CONTAINER_BYTES * (event.count("[") + event.count("{"))
+        cost_s = max(work_s, MIN_EVENT_S, size / EVENT_BYTES_PER_S)
+        self._empty_at = {other: at for other, at in self._empty_at.items() if at > now}
+        self._empty_at[client] = self._empty_at.get(client, now) + cost_s / EVENT_SHARE
+
+
 def limit_messages(server: Any) -> None:
-    """Limit the memory that the sessions of a Socket.IO server take. Its queues have no limit."""
+    """Limit the memory and the time that the sessions of a Socket.IO server take. Its queues have no limit."""
     engine = server.eio
     receive, send = engine.handlers["message"], engine.send_packet
     visitors, sessions = Quota(*UNSENT_BYTES), Quota(SMALL_BACKLOG_BYTES)
+    budget = _EventBudget()
+    server.async_handlers = False  # so that `receive` includes the handler; those of NiceGUI don't wait
 
     async def receive_usual(sid: str, data: object) -> None:
-        if sid in server.environ and isinstance(data, str) and _USUAL_PACKET.match(data):
+        if sid not in server.environ or not isinstance(data, str) or not _USUAL_PACKET.match(data):
+            return
+        address, began = address_of(server.environ[sid]), time.thread_time()
+        if data == "0" or _ACK.fullmatch(data):
             await receive(sid, data)
+        elif budget.is_spent(address):
+            await close(sid)
+        else:
+            try:
+                await receive(sid, data)
+            finally:
+                budget.spend(address, data, time.thread_time() - began)
 
     def release(address: str, sid: str, size: int) -> None:
         visitors.release(address, size)
         sessions.release(sid, size)
 
     async def send_counted(sid: str, packet: Any) -> None:
-        if sid not in server.environ or (socket := engine.sockets.get(sid)) is None:
+        if sid not in server.environ:
             return
         address, size = address_of(server.environ[sid]), len(packet.data) + PACKET_OVERHEAD_BYTES
         weakref.finalize(packet, release, address, sid, size)  # the library doesn't tell when it has sent or dropped it
         if any([visitors.take(address, size), sessions.take(sid, size)]):
             await send(sid, packet)
+        else:
+            await close(sid)
+
+    async def close(sid: str) -> None:
+        if (socket := engine.sockets.get(sid)) is None:
             return
         await socket.close(wait=False, abort=True)
         while not socket.queue.empty():

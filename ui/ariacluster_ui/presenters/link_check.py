@@ -1,5 +1,6 @@
 """Check the text that a user types or pastes into the dialog for new downloads."""
 
+from bisect import bisect_right
 from collections.abc import Mapping
 from typing import Any
 
@@ -8,6 +9,7 @@ from ariacluster.domain.task_validation import validate_links
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.resources import BatchItem
+from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster_ui.i18n import t, translate
 
 MAX_LISTED = 20
@@ -19,7 +21,10 @@ MAX_TEXT = 400_000
 
 def check_text(text: str) -> dict[str, Any]:
     """Return the number of `links`, `magnets` and `invalid` lines, and the first invalid lines with the reason."""
-    entries, errors = input_file.read(text)
+    try:
+        entries, errors = input_file.read(text, MAX_BATCH)
+    except InvalidInput as error:
+        entries, errors = [], [input_file.LineError(1, error.message)]
     lines = text.split("\n")
     invalid = {error.line: translate(error.message) for error in errors}
     links = magnets = 0
@@ -44,8 +49,9 @@ def rejected_text(text: str, rejected: Mapping[int, BatchItem]) -> str:
     starts = [entry.line for entry in input_file.read(text).entries]
     kept: list[str] = []
     for line in sorted(rejected):
-        end = next((start for start in starts if start > line), len(lines) + 1)
-        kept += lines[line - 1 : end - 1] if line in starts else lines[line - 1 : line]
+        after = bisect_right(starts, line)
+        end = starts[after] if after < len(starts) else len(lines) + 1
+        kept += lines[line - 1 : end - 1] if after and starts[after - 1] == line else lines[line - 1 : line]
     return "\n".join(kept).rstrip()
 
 
