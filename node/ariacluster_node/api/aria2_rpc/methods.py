@@ -108,6 +108,8 @@ class Aria2Methods:
         self._global_options = GlobalOptions(services.replica)
         self._secret = Secret(secret)
         self.has_secret = bool(secret)
+        self.turn = asyncio.Lock()
+        """Long responses continue one at a time, so that other work doesn't wait for a turn of each."""
         self._synced_at = float("-inf")
         self.methods: dict[str, Method] = {
             "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),

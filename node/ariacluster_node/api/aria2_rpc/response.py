@@ -172,7 +172,8 @@ class Response:
     async def _pause(self) -> None:
         if time.monotonic() - self._turn_began > TURN_S:
             began = time.thread_time()
-            await asyncio.sleep(0)
+            async with self._methods.turn:
+                await asyncio.sleep(0)
             self._paused_s += time.thread_time() - began
             self._turn_began = time.monotonic()
 
