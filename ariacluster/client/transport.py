@@ -11,7 +11,7 @@ import ssl
 import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
@@ -73,8 +73,8 @@ class NotReached(AriaClusterError):
 
 T = TypeVar("T")
 
-RequestQuota = Callable[[], AbstractContextManager[None]]
-"""Entered for as long as a request has its connection. It may raise an error instead."""
+RequestQuota = Callable[[str], AbstractAsyncContextManager[object]]
+"""Gets the path of a request, and is entered for as long as that has its connection. It may wait, or raise an error."""
 
 CONNECT_TIMEOUT_S = 1.5
 """Seconds for DNS and TCP: a LAN needs milliseconds, but a lost SYN is only repeated after one second."""
@@ -250,7 +250,7 @@ class Transport:
     ) -> AsyncIterator[Stream]:
         """Raises `ConnectFailed`, `OSError`, or `h11.RemoteProtocolError` if the response is malformed or ends too early."""
         async with AsyncExitStack() as stack:
-            stack.enter_context(self._quota())
+            await stack.enter_async_context(self._quota(path))
             reader, writer = await stack.enter_async_context(self._connect())
             if self._as_owner and method == "POST" and path in (routes.TASKS, routes.TASKS_BATCH):
                 headers = {**headers, **await _owner_header(writer)}

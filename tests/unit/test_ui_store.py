@@ -7,13 +7,19 @@ from typing import Any, Self
 
 import msgspec
 import pytest
+from aiohttp import web
 
 from ariacluster.client.events import Disconnected
-from ariacluster.protocol import events
+from ariacluster.protocol import events, routes
+from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
+from ariacluster_node.api.quotas import MAX_LISTS
+from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
 from tests.support.demo_world import World
 from tests.support.fake_node import node, running, task
+from tests.support.processes import until
+from tests.support.serving import served
 
 NOW = 1_000_000.0
 
@@ -219,3 +225,29 @@ class TestLatestTasks:
         await store.handle(tasks_event(after))
         clock.now += MAX_STREAM_DELAY_S + 0.1
         assert latest.current() == {before.id: after}
+
+
+async def test_lists_of_one_visitor_leave_a_turn_for_others() -> None:
+    arrived: list[str] = []
+    finish = asyncio.Event()
+
+    async def handle(request: web.Request) -> web.Response:
+        arrived.append((await request.json())["text"])
+        await finish.wait()
+        return web.json_response({"accepted": 0, "refused": 0, "results": []})
+
+    app = web.Application()
+    app.router.add_post(routes.TASKS_IMPORT, handle)
+    async with served(app) as runner:
+        client = Store([f"http://127.0.0.1:{runner.addresses[0][1]}"]).client
+
+        async def submit(visitor: str) -> None:
+            quotas.visitor.set(visitor)
+            await client.submit_list(visitor, TaskCreate())
+
+        requests = asyncio.gather(*map(submit, ["10.0.0.1"] * 20 + ["10.0.0.2"]))
+        await until(lambda: "10.0.0.2" in arrived, "the other visitor's list has arrived")
+        greedy = arrived.count("10.0.0.1")
+        finish.set()
+        await requests
+    assert greedy < MAX_LISTS

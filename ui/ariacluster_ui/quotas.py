@@ -23,6 +23,9 @@ CONNECTIONS = (200, 800)
 NODE_REQUESTS = (48, 160)
 """Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
 
+LISTS = 2
+"""Requests of one visitor about many tasks that the node gets at a time. It handles three for all visitors, in their order."""
+
 SESSIONS = (100, 400)
 """Pages, and sessions of Socket.IO. A page takes 0.4 MB, and stays for half a minute after its tab is closed."""
 

@@ -3,9 +3,10 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from typing import Any, Protocol, Self
+from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
@@ -14,9 +15,9 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import events
-from ariacluster.protocol.quotas import Quota
+from ariacluster.protocol.quotas import Quota, client_of
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
-from ariacluster.protocol.routes import MAX_WATCHED
+from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster_ui import quotas
 
 log = structlog.get_logger()
@@ -69,6 +70,7 @@ class Store:
         self.urls = list(urls)
         self.url = self.urls[0]
         self._requests = Quota(*quotas.NODE_REQUESTS)
+        self._turns: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
         self.connected = False
         self.error = ""
@@ -158,8 +160,13 @@ class Store:
         if self._stream is not None:
             await self._stream.watch(sorted(after)[:MAX_WATCHED], top=FASTEST_TASKS)
 
-    def _count_request(self) -> AbstractContextManager[None]:
-        return self._requests.holding(quotas.visitor.get(), quotas.REFUSAL)
+    @asynccontextmanager
+    async def _count_request(self, path: str) -> AsyncIterator[None]:
+        visitor = quotas.visitor.get()
+        turn = self._turns.setdefault(client_of(visitor), asyncio.Semaphore(quotas.LISTS))
+        with self._requests.holding(visitor, quotas.REFUSAL):
+            async with turn if path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT) else nullcontext():
+                yield
 
     def _all_watched(self) -> frozenset[str]:
         return frozenset().union(*self._watched.values())
