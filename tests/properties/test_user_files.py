@@ -410,7 +410,7 @@ def test_model_completes_partitioned_download_and_detects_data_loss(
 
 
 def play(tmp_path: Path, story: list[Event]) -> World:
-    real_resolve, real_link = Path.resolve, os.link
+    real_path, real_link = os.path.realpath, os.link
     with (
         structlog.testing.capture_logs(),
         pytest.MonkeyPatch.context() as patch,
@@ -424,11 +424,11 @@ def play(tmp_path: Path, story: list[Event]) -> World:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             real_link(source, target, **options)
 
-        def resolve(path: Path, strict: bool = False) -> Path:
+        def resolve(path: Path | str, *, strict: bool = False) -> str:
             """Treat the symlink as a mount point."""
-            return path.absolute() if "disk" in path.parts else real_resolve(path, strict)
+            return str(path) if "disk" in Path(path).parts else real_path(str(path), strict=strict)
 
         patch.setattr(os, "link", link)
-        patch.setattr(Path, "resolve", resolve)
+        patch.setattr(os.path, "realpath", resolve)
         asyncio.run(world.play(story))
         return world

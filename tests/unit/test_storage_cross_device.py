@@ -36,9 +36,9 @@ def root(tmp_path: Path, disk: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     if os.stat(disk).st_dev == os.stat(root).st_dev:
         pytest.skip("/dev/shm is on the disk of the test")
     (root / "disk").symlink_to(disk)
-    real = Path.resolve
+    real = os.path.realpath
     monkeypatch.setattr(
-        Path, "resolve", lambda path, strict=False: path.absolute() if "disk" in path.parts else real(path, strict)
+        os.path, "realpath", lambda path, **how: str(path) if "disk" in Path(path).parts else real(path, **how)
     )
     return root
 
