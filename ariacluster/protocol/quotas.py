@@ -3,12 +3,14 @@
 The address is that of the connection: the clients of a reverse proxy, and the programs of one machine, count as one.
 """
 
+import asyncio
 import contextlib
 import ipaddress
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from ariacluster.domain.errors import Overloaded
 
@@ -73,3 +75,15 @@ class Quota:
             yield
         finally:
             self.release(address, amount)
+
+
+class ConcurrencyLimit:
+    """A semaphore for each client. Requests above `limit` wait, whereas a `Quota` refuses them."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._semaphores: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+
+    def semaphore_for(self, address: str | None) -> asyncio.Semaphore:
+        """Return the client's semaphore, which exists only while a request uses it."""
+        return self._semaphores.setdefault(client_of(address), asyncio.Semaphore(self._limit))

@@ -13,7 +13,7 @@ from ariacluster.client.events import Disconnected
 from ariacluster.protocol import events, routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
-from ariacluster_node.api.quotas import MAX_LISTS
+from ariacluster_node.api.quotas import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
 from tests.support.demo_world import World
@@ -227,7 +227,7 @@ class TestLatestTasks:
         assert latest.current() == {before.id: after}
 
 
-async def test_lists_of_one_visitor_leave_a_turn_for_others() -> None:
+async def test_batches_of_one_visitor_leave_a_slot_for_others() -> None:
     arrived: list[str] = []
     finish = asyncio.Event()
 
@@ -250,4 +250,4 @@ async def test_lists_of_one_visitor_leave_a_turn_for_others() -> None:
         greedy = arrived.count("10.0.0.1")
         finish.set()
         await requests
-    assert greedy < MAX_LISTS
+    assert greedy < MAX_CONCURRENT_BATCHES

@@ -23,8 +23,8 @@ CONNECTIONS = (200, 800)
 NODE_REQUESTS = (48, 160)
 """Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
 
-LISTS = 2
-"""Requests of one visitor about many tasks that the node gets at a time. It handles three for all visitors, in their order."""
+MAX_CONCURRENT_BATCHES = 2
+"""Batches, imports and bulk actions of one visitor. The node has three slots for the web app, so one remains for others."""
 
 SESSIONS = (100, 400)
 """Pages, and sessions of Socket.IO. A page takes 0.4 MB, and stays for half a minute after its tab is closed."""
@@ -56,7 +56,7 @@ EVENT_BYTES_PER_S = 3_000_000
 CONTAINER_BYTES = 30
 """Size that each list or object in an event adds."""
 
-_USUAL_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
+_ALLOWED_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
 """Only the events of a page may be long. Socket.IO and NiceGUI keep or repeat parts of other packets, and all attachments."""
 
 _ACK = re.compile(r'2\["ack",\{"client_id":"[\w-]+","next_message_id":\d+\}\]')
@@ -107,8 +107,8 @@ def limit_messages(server: Any) -> None:
     budget = _EventBudget()
     server.async_handlers = False  # so that `receive` includes the handler; those of NiceGUI don't wait
 
-    async def receive_usual(sid: str, data: object) -> None:
-        if sid not in server.environ or not isinstance(data, str) or not _USUAL_PACKET.match(data):
+    async def receive_limited(sid: str, data: object) -> None:
+        if sid not in server.environ or not isinstance(data, str) or not _ALLOWED_PACKET.match(data):
             return
         address, began = address_of(server.environ[sid]), time.thread_time()
         if data == "0" or _ACK.fullmatch(data):
@@ -144,7 +144,7 @@ def limit_messages(server: Any) -> None:
             socket.queue.task_done()
         socket.queue.put_nowait(None)  # ends the WebSocket, so that the page connects again
 
-    engine.on("message", receive_usual)
+    engine.on("message", receive_limited)
     engine.send_packet = send_counted
 
 

@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from typing import Any, Protocol, Self
-from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
@@ -15,7 +14,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import events
-from ariacluster.protocol.quotas import Quota, client_of
+from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
 from ariacluster_ui import quotas
@@ -70,7 +69,7 @@ class Store:
         self.urls = list(urls)
         self.url = self.urls[0]
         self._requests = Quota(*quotas.NODE_REQUESTS)
-        self._turns: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._batches = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
         self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
         self.connected = False
         self.error = ""
@@ -163,9 +162,9 @@ class Store:
     @asynccontextmanager
     async def _count_request(self, path: str) -> AsyncIterator[None]:
         visitor = quotas.visitor.get()
-        turn = self._turns.setdefault(client_of(visitor), asyncio.Semaphore(quotas.LISTS))
+        slot = self._batches.semaphore_for(visitor)
         with self._requests.holding(visitor, quotas.REFUSAL):
-            async with turn if path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT) else nullcontext():
+            async with slot if path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT) else nullcontext():
                 yield
 
     def _all_watched(self) -> frozenset[str]:

@@ -175,16 +175,16 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 
 
 @asynccontextmanager
-async def parsing_in_turn(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY) -> AsyncIterator[T]:
-    """Like `parse_body`, for a request about many tasks. It waits as text while the client has too many in progress."""
+async def parse_batch(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY) -> AsyncIterator[T]:
+    """Parse the body like `parse_body` once the client has a free slot for batches. Hold the slot while the block runs."""
     body = await _read_json(request, max_bytes)
-    async with quotas.turn_of(request):
+    async with request.app[quotas.BATCHES].semaphore_for(request.remote):
         began = time.thread_time()
         try:
             value = _decode(body, body_type)
         finally:
-            # Decoding can't pause. Leave time for other work even if the client uses all its turns for that.
-            await asyncio.sleep(quotas.MAX_LISTS * (time.thread_time() - began))
+            # Decoding can't pause. Leave time for other work even if the client uses all its slots for that.
+            await asyncio.sleep(quotas.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
         yield value
 
 

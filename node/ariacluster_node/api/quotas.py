@@ -1,14 +1,12 @@
 """Shares of a node's resources, so that one client cannot take them all."""
 
-import asyncio
 from contextlib import AbstractContextManager
-from weakref import WeakValueDictionary
 
 from aiohttp import web
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
-from ariacluster.protocol.quotas import Quota, client_of
+from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 
 MAX_STREAMS = 64
 """Event streams and RPC WebSockets of one client. A web app needs one for all its users."""
@@ -27,13 +25,13 @@ MAX_RELAYS = 160
 MAX_ALL_RELAYS = 256
 """The other node counts them as ours, and we must keep some of our 300 connections for heartbeats and copies."""
 
-MAX_LISTS = 3
-"""Requests of one client about many tasks that are handled at a time; others wait. 30 kB may take 10 MB and half a second."""
+MAX_CONCURRENT_BATCHES = 3
+"""Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
 
 STREAMS: web.AppKey[Quota] = web.AppKey("streams", Quota)
 BODIES: web.AppKey[Quota] = web.AppKey("bodies", Quota)
 RELAYS: web.AppKey[Quota] = web.AppKey("relays", Quota)
-LISTS: web.AppKey[WeakValueDictionary[str, asyncio.Semaphore]] = web.AppKey("lists")
+BATCHES: web.AppKey[ConcurrencyLimit] = web.AppKey("batches", ConcurrencyLimit)
 
 _BODY_BYTES = web.RequestKey("body_bytes", int)
 
@@ -42,7 +40,7 @@ def add_to(app: web.Application) -> None:
     app[STREAMS] = Quota(MAX_STREAMS)
     app[BODIES] = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
     app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
-    app[LISTS] = WeakValueDictionary()
+    app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
 
 
 def stream_of(request: web.Request) -> AbstractContextManager[None]:
@@ -53,11 +51,6 @@ def stream_of(request: web.Request) -> AbstractContextManager[None]:
 def relay_of(request: web.Request) -> AbstractContextManager[None]:
     """Count a request that may be passed on to another node while the block runs. Raises `Overloaded`."""
     return request.app[RELAYS].holding(request.remote, "request.many_requests")
-
-
-def turn_of(request: web.Request) -> asyncio.Semaphore:
-    """Return the semaphore for the client's requests about many tasks."""
-    return request.app[LISTS].setdefault(client_of(request.remote), asyncio.Semaphore(MAX_LISTS))
 
 
 def take_body(request: web.Request, length: int) -> None:

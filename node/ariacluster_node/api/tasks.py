@@ -29,8 +29,8 @@ from ariacluster_node.api.http import (
     int_param,
     json_response,
     paging_headers,
+    parse_batch,
     parse_body,
-    parsing_in_turn,
     read_response,
     read_services,
     split_commas,
@@ -121,7 +121,7 @@ async def submit(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def batch(request: web.Request) -> web.Response:
-    async with parsing_in_turn(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
+    async with parse_batch(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
         submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
         return json_response(await submissions.submit_all(body.tasks, key, by_owner=_is_from_owner(request)))
 
@@ -137,7 +137,7 @@ async def batch(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def import_list(request: web.Request) -> web.Response:
-    async with parsing_in_turn(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
+    async with parse_batch(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
         return json_response(await request.app[SERVICES].submissions.import_list(body, _idempotency_key(request)))
 
 
@@ -151,7 +151,7 @@ async def import_list(request: web.Request) -> web.Response:
     errors=WRITES,
 )
 async def bulk(request: web.Request) -> web.Response:
-    async with parsing_in_turn(request, BulkRequest) as body:
+    async with parse_batch(request, BulkRequest) as body:
         services = await write_services(request)
         if body.action == "move":
             await services.heartbeats.refresh()
