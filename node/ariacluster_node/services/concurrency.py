@@ -1,7 +1,7 @@
 """Building blocks for background loops: timers, wake-ups, and coroutines that end together."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -53,6 +53,17 @@ async def run_both(first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]
 async def race(*coroutines: Coroutine[Any, Any, None]) -> None:
     """Run the coroutines until one returns or raises, and cancel the others."""
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_COMPLETED)
+
+
+async def finish_in_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Like `asyncio.to_thread`, but if cancelled, wait for the end of the work. A thread can't be stopped, so a client could
+    otherwise get around its limits by hanging up."""
+    future = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
+    try:
+        return await asyncio.shield(future)
+    except asyncio.CancelledError:
+        await asyncio.gather(future, return_exceptions=True)
+        raise
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

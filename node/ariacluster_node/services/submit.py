@@ -37,6 +37,7 @@ from ariacluster.protocol.response_budget import ResponseBudget
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster.units import format_size
 from ariacluster_node.ports.system import Clock
+from ariacluster_node.services.concurrency import finish_in_thread
 from ariacluster_node.services.credential_encryption import CredentialStore
 from ariacluster_node.services.membership import LocalNode
 from ariacluster_node.services.owner_links import OwnerLinks
@@ -128,7 +129,7 @@ class Submissions:
         defaults = request.defaults
         if any(value is not None for value in (defaults.url, defaults.urls, defaults.torrent, defaults.metalink)):
             raise InvalidInput("input.links_in_defaults", field="defaults")
-        entries, problems = await asyncio.to_thread(input_file.read, request.text, MAX_BATCH)
+        entries, problems = await finish_in_thread(input_file.read, request.text, MAX_BATCH)
         shared = len(msgspec.json.encode(defaults))
         check_expanded((shared + len(msgspec.json.encode(entry._replace(skipped=[]))) for entry in entries), "text")
         broken = {problem.entry or -problem.line: problem for problem in reversed(problems)}

@@ -23,7 +23,7 @@ from ariacluster.messages import message
 from ariacluster_node.ports.network import PeerClient
 from ariacluster_node.ports.storage import DocumentStore
 from ariacluster_node.ports.system import Clock
-from ariacluster_node.services.concurrency import WakeEvent
+from ariacluster_node.services.concurrency import WakeEvent, finish_in_thread
 from ariacluster_node.services.replica import Replica
 
 log = structlog.get_logger()
@@ -62,8 +62,8 @@ class Documents:
     async def add(self, kind: str, text: str, options: Mapping[str, str]) -> Document:
         """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
         name of the field or option, `NoQuorum` if no majority stores it."""
-        data = await asyncio.to_thread(_decode, kind, text)
-        document = await asyncio.to_thread(_read, kind, data, options)
+        data = await finish_in_thread(_decode, kind, text)
+        document = await finish_in_thread(_read, kind, data, options)
         await self._store_local(document.digest, data)
         await self._replicate(document.digest, data)
         return document
@@ -72,7 +72,7 @@ class Documents:
         """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
         option, `Unavailable` if the document can't be fetched now."""
         data = await self._data_of(document)
-        return (await asyncio.to_thread(_read, document.kind, data, options)).size
+        return (await finish_in_thread(_read, document.kind, data, options)).size
 
     async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
         """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
