@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import ipaddress
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import lru_cache
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -78,12 +78,18 @@ class Quota:
 
 
 class ConcurrencyLimit:
-    """A semaphore for each client. Requests above `limit` wait, whereas a `Quota` refuses them."""
+    """`limit` slots for each address. Further requests wait, whereas a `Quota` refuses them."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._semaphores: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        # A semaphore exists only while a request uses it.
+        self._by_address: WeakValueDictionary[str | None, asyncio.Semaphore] = WeakValueDictionary()
+        self._by_client: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
-    def semaphore_for(self, address: str | None) -> asyncio.Semaphore:
-        """Return the client's semaphore, which exists only while a request uses it."""
-        return self._semaphores.setdefault(client_of(address), asyncio.Semaphore(self._limit))
+    @contextlib.asynccontextmanager
+    async def slot_for(self, address: str | None) -> AsyncIterator[None]:
+        """Wait for a slot, and hold it while the block runs."""
+        own = self._by_address.setdefault(address, asyncio.Semaphore(self._limit))
+        shared = self._by_client.setdefault(client_of(address), asyncio.Semaphore(int(NETWORK_SHARES * self._limit)))
+        async with own, shared:  # in this order, or the queue of one address would hold up its IPv6 network
+            yield

@@ -227,7 +227,8 @@ class TestLatestTasks:
         assert latest.current() == {before.id: after}
 
 
-async def test_batches_of_one_visitor_leave_a_slot_for_others() -> None:
+@pytest.mark.parametrize(("first", "second"), [("10.0.0.1", "10.0.0.2"), ("fd00::1", "fd00::2")])
+async def test_batches_of_one_visitor_leave_a_slot_for_others(first: str, second: str) -> None:
     arrived: list[str] = []
     finish = asyncio.Event()
 
@@ -245,9 +246,9 @@ async def test_batches_of_one_visitor_leave_a_slot_for_others() -> None:
             quotas.visitor.set(visitor)
             await client.submit_list(visitor, TaskCreate())
 
-        requests = asyncio.gather(*map(submit, ["10.0.0.1"] * 20 + ["10.0.0.2"]))
-        await until(lambda: "10.0.0.2" in arrived, "the other visitor's list has arrived")
-        greedy = arrived.count("10.0.0.1")
+        requests = asyncio.gather(*map(submit, [first] * 20 + [second]))
+        await until(lambda: second in arrived, "the other visitor's list has arrived")
+        greedy = arrived.count(first)
         finish.set()
         await requests
     assert greedy < MAX_CONCURRENT_BATCHES

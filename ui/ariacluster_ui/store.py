@@ -162,9 +162,9 @@ class Store:
     @asynccontextmanager
     async def _count_request(self, path: str) -> AsyncIterator[None]:
         visitor = quotas.visitor.get()
-        slot = self._batches.semaphore_for(visitor)
+        is_batch = path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT)
         with self._requests.holding(visitor, quotas.REFUSAL):
-            async with slot if path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT) else nullcontext():
+            async with self._batches.slot_for(visitor) if is_batch else nullcontext():
                 yield
 
     def _all_watched(self) -> frozenset[str]:

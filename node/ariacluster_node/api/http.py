@@ -178,7 +178,7 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 async def parse_batch(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY) -> AsyncIterator[T]:
     """Parse the body like `parse_body` once the client has a free slot for batches. Hold the slot while the block runs."""
     body = await _read_json(request, max_bytes)
-    async with request.app[quotas.BATCHES].semaphore_for(request.remote):
+    async with request.app[quotas.BATCHES].slot_for(request.remote):
         began = time.thread_time()
         try:
             value = _decode(body, body_type)
