@@ -11,7 +11,7 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import read_torrent
-from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster.protocol.quotas import ConcurrencyLimit, oldest_of_greediest
 from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t
 
@@ -45,12 +45,14 @@ class Uploads:
 
     def __init__(self) -> None:
         self._uploads: dict[str, Upload] = {}
+        self._threads = ConcurrencyLimit(1)
 
     async def add(self, data: bytes) -> tuple[str, Upload]:
         """Return the token and what the file contains. Raises `PayloadTooLarge` or `InvalidInput`."""
         if len(data) > MAX_DOCUMENT:
             raise too_large()
-        upload = await asyncio.to_thread(_parse, data)
+        async with self._threads.slot_for(quotas.visitor.get()):
+            upload = await asyncio.to_thread(_parse, data)
         token = secrets.token_hex(16)
         upload = self._uploads[token] = upload._replace(visitor=quotas.visitor.get())
         self._drop_old()
