@@ -1,11 +1,13 @@
 """One greedy client is refused alone, and no request gets a response of any size. Addresses on loopback stand for hosts."""
 
 import asyncio
+import base64
 import contextlib
 import io
 import json
 import struct
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -202,6 +204,48 @@ async def test_many_batches_of_a_client_wait_for_their_turn(site: Site) -> None:
         assert (await readers[0].readline())[9:12] == b"200"
         assert process.memory_info().rss - before < 100_000_000
         await check_others_are_served(site)
+
+
+def paused_torrent(name: str, count: int, comment: str = "") -> dict[str, Any]:
+    files = "".join(f"d6:lengthi1e4:pathl6:{number:06}ee" for number in range(count))
+    info = f"d5:filesl{files}e4:name{len(name)}:{name}12:piece lengthi1048576e6:pieces20:{'a' * 20}e"
+    torrent = f"d7:comment{len(comment)}:{comment}4:info{info}e"
+    return {"torrent": base64.b64encode(torrent.encode()).decode(), "paused": True}
+
+
+@pytest.mark.parametrize("kind", ["upload", "edit", "files", "xml"])
+async def test_client_cannot_take_all_threads(kind: str, tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node], large = cluster.nodes, paused_torrent("large", 40_000)
+        _, task = await node.call("POST", "/tasks", json.dumps(large).encode(), JSON)
+        count, line, body = {
+            "upload": (35, "POST /tasks", json.dumps(large)),
+            "edit": (100, f"PATCH /tasks/{task['id']}", json.dumps({"options": {"select-file": "1"}})),
+            "files": (100, f"GET /tasks/{task['id']}/live", ""),
+            "xml": (100, "POST /rpc", f"<methodCall>{'<a/>' * 100_000}</methodCall>"),
+        }[kind]
+        head = f"{line} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+        with Host("127.0.0.17") as greedy:
+            readers = [await greedy.send(node.port, f"{head}\r\n\r\n{body}") for _ in range(count)]
+            await asyncio.sleep(1)  # until the node has read them
+            async with asyncio.timeout(8):
+                assert (await node.post("/tasks", paused_torrent("small", 1)))[0] == 201
+            assert not any(reader.at_eof() for reader in readers)
+        assert await node.stop() == 0
+
+
+async def test_requests_that_wait_for_a_thread_do_not_load_their_torrent(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node], large = cluster.nodes, paused_torrent("large", 40_000, "a" * 10_000_000)
+        _, task = await node.call("POST", "/tasks", json.dumps(large).encode(), JSON)
+        process = psutil.Process(node.process.pid)
+        before = process.memory_info().rss
+        with Host("127.0.0.18") as greedy:
+            request = f"GET /tasks/{task['id']}/live HTTP/1.1\r\nHost: localhost\r\n\r\n"
+            readers = [await greedy.send(node.port, request) for _ in range(40)]
+            for reader in readers[:3]:
+                assert (await reader.readline())[9:12] == b"200"
+            assert process.memory_info().rss - before < 200_000_000
 
 
 async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import structlog
 from aiohttp import web
@@ -14,6 +15,7 @@ from ariacluster_node.api import cluster, health, history, nodes, openapi, peers
 from ariacluster_node.api.http import MAX_BODY, SERVICES, STALE_READ, Services, error_response
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.services import replica
+from ariacluster_node.services.concurrency import thread_slot
 
 log = structlog.get_logger()
 
@@ -27,6 +29,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         check(request)
+        thread_slot.set(partial(request.app[quotas.THREADS].slot_for, request.remote))
         try:
             return await quotas.send_counted(request, await handler(request))
         finally:

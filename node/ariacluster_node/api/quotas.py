@@ -28,10 +28,14 @@ MAX_ALL_RELAYS = 256
 MAX_CONCURRENT_BATCHES = 3
 """Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
 
+MAX_THREADS = 1
+"""Threads that parse for one client; further work waits. All disk access needs the same few threads."""
+
 STREAMS: web.AppKey[Quota] = web.AppKey("streams", Quota)
 BODIES: web.AppKey[Quota] = web.AppKey("bodies", Quota)
 RELAYS: web.AppKey[Quota] = web.AppKey("relays", Quota)
 BATCHES: web.AppKey[ConcurrencyLimit] = web.AppKey("batches", ConcurrencyLimit)
+THREADS: web.AppKey[ConcurrencyLimit] = web.AppKey("threads", ConcurrencyLimit)
 
 _BODY_BYTES = web.RequestKey("body_bytes", int)
 
@@ -41,6 +45,7 @@ def add_to(app: web.Application) -> None:
     app[BODIES] = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
     app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
     app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
+    app[THREADS] = ConcurrencyLimit(MAX_THREADS)
 
 
 def stream_of(request: web.Request) -> AbstractContextManager[None]:

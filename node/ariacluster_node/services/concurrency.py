@@ -1,11 +1,18 @@
 """Building blocks for background loops: timers, wake-ups, and coroutines that end together."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 U = TypeVar("U")
+
+thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = ContextVar(
+    "thread_slot", default=nullcontext
+)
+"""Waits until the client of the current request may use a thread. The node's own work doesn't wait."""
 
 
 def until_next(period: float) -> float:
@@ -55,15 +62,27 @@ async def race(*coroutines: Coroutine[Any, Any, None]) -> None:
     await _wait([asyncio.create_task(coroutine) for coroutine in coroutines], asyncio.FIRST_COMPLETED)
 
 
+@asynccontextmanager
+async def holding_thread_slot() -> AsyncIterator[None]:
+    """Wait for the client's `thread_slot`, and keep it for all work in the block."""
+    async with thread_slot.get()():
+        token = thread_slot.set(nullcontext)
+        try:
+            yield
+        finally:
+            thread_slot.reset(token)
+
+
 async def finish_in_thread(work: Callable[..., T], *arguments: object) -> T:
-    """Like `asyncio.to_thread`, but if cancelled, wait for the end of the work. A thread can't be stopped, so a client could
-    otherwise get around its limits by hanging up."""
-    future = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
-    try:
-        return await asyncio.shield(future)
-    except asyncio.CancelledError:
-        await asyncio.gather(future, return_exceptions=True)
-        raise
+    """Like `asyncio.to_thread`, but in the client's `thread_slot`. If cancelled, wait for the end of the work: a thread can't
+    be stopped, so a client could otherwise get around its limits by hanging up."""
+    async with holding_thread_slot():
+        future = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
+        try:
+            return await asyncio.shield(future)
+        except asyncio.CancelledError:
+            await asyncio.gather(future, return_exceptions=True)
+            raise
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

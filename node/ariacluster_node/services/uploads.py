@@ -23,7 +23,7 @@ from ariacluster.messages import message
 from ariacluster_node.ports.network import PeerClient
 from ariacluster_node.ports.storage import DocumentStore
 from ariacluster_node.ports.system import Clock
-from ariacluster_node.services.concurrency import WakeEvent, finish_in_thread
+from ariacluster_node.services.concurrency import WakeEvent, finish_in_thread, holding_thread_slot
 from ariacluster_node.services.replica import Replica
 
 log = structlog.get_logger()
@@ -71,8 +71,9 @@ class Documents:
     async def size_of(self, document: Document, options: Mapping[str, str]) -> int:
         """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
         option, `Unavailable` if the document can't be fetched now."""
-        data = await self._data_of(document)
-        return (await finish_in_thread(_read, document.kind, data, options)).size
+        async with holding_thread_slot():  # first, or each waiting request would have the document in memory
+            data = await self._data_of(document)
+            return (await finish_in_thread(_read, document.kind, data, options)).size
 
     async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
         """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
@@ -84,7 +85,8 @@ class Documents:
 
     async def read_torrent(self, document: Document) -> Torrent:
         """Parse an uploaded torrent. Raises `Unavailable` if it can't be fetched now."""
-        return await asyncio.to_thread(read_torrent, await self._data_of(document))
+        async with holding_thread_slot():
+            return await finish_in_thread(read_torrent, await self._data_of(document))
 
     async def _data_of(self, document: Document) -> bytes:
         await self.ensure_local(document.digest)

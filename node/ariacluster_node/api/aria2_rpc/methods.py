@@ -42,6 +42,7 @@ from ariacluster_node.api.aria2_rpc.parameters import (
 from ariacluster_node.api.aria2_rpc.secret import Secret
 from ariacluster_node.api.http import Services
 from ariacluster_node.services.aria2_rpc_lists import MAX_STOPPED, TaskLists, is_active
+from ariacluster_node.services.concurrency import finish_in_thread
 from ariacluster_node.services.replica import MAX_IN_FLIGHT
 
 VERSION = "1.37.0"
@@ -202,7 +203,7 @@ class Aria2Methods:
         self, document: str, uris: list[Any] | None, options: Mapping[str, Any] | None, position: int | None
     ) -> str:
         if web_seeds := [uri for uri in uris or () if isinstance(uri, str) and _is_url(uri)]:
-            document = await asyncio.to_thread(_with_web_seeds, document, web_seeds)
+            document = await finish_in_thread(_with_web_seeds, document, web_seeds)
         return await self._add(options, position, torrent=document)
 
     async def _add_metalink(self, document: str, options: Mapping[str, Any] | None, position: int | None) -> list[str]:

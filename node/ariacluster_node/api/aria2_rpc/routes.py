@@ -17,6 +17,7 @@ from ariacluster_node.api.aria2_rpc.notifications import Notifier
 from ariacluster_node.api.aria2_rpc.response import Response, Syntax
 from ariacluster_node.api.connection_limits import messages
 from ariacluster_node.api.http import read_body
+from ariacluster_node.services.concurrency import finish_in_thread
 
 MAX_REQUEST_BYTES = MAX_TEXT + 1024 * 1024
 """Size limit of a request: the largest document in base64, and its options."""
@@ -90,9 +91,7 @@ async def allow(request: web.Request) -> web.Response:
 async def post_xml(request: web.Request) -> web.StreamResponse:
     body = await read_body(request, MAX_REQUEST_BYTES)
     try:
-        call = (
-            await asyncio.to_thread(xml_rpc.parse_call, body) if len(body) > LARGE_BYTES else xml_rpc.parse_call(body)
-        )
+        call = await finish_in_thread(xml_rpc.parse_call, body) if len(body) > LARGE_BYTES else xml_rpc.parse_call(body)
     except xml_rpc.InvalidXml:
         return web.Response(status=400)
     response = _new_response(request, xml_rpc.SYNTAX)
