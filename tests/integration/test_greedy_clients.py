@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import contextlib
+import gzip
 import io
 import json
 import struct
@@ -246,6 +247,22 @@ async def test_requests_that_wait_for_a_thread_do_not_load_their_torrent(tmp_pat
             for reader in readers[:3]:
                 assert (await reader.readline())[9:12] == b"200"
             assert process.memory_info().rss - before < 200_000_000
+
+
+@pytest.mark.parametrize(("kind", "status"), [("torrent", b"201"), ("torrent", b"400"), ("metalink", b"400")])
+async def test_compressed_uploads_do_not_pile_up_in_memory(kind: str, status: bytes, tmp_path: Path) -> None:
+    filler = " " * 15_000_000
+    data = base64.b64decode(paused_torrent("large", 1, filler)["torrent"]) if status == b"201" else filler.encode()
+    body = json.dumps({kind: base64.b64encode(gzip.compress(data)).decode(), "paused": True, "force": True})
+    head = f"POST /tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        process = psutil.Process(node.process.pid)
+        before = process.memory_info().rss
+        with Host("127.0.0.19") as greedy:
+            for reader in [await greedy.send(node.port, f"{head}\r\n\r\n{body}") for _ in range(30)]:
+                assert (await reader.readline())[9:12] == status
+                assert process.memory_info().rss - before < 200_000_000
 
 
 async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:

@@ -83,6 +83,8 @@ async def finish_in_thread(work: Callable[..., T], *arguments: object) -> T:
         except asyncio.CancelledError:
             await asyncio.gather(future, return_exceptions=True)
             raise
+        finally:
+            del future  # its error refers to this frame, and the cycle would keep the arguments in memory
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

@@ -62,9 +62,10 @@ class Documents:
     async def add(self, kind: str, text: str, options: Mapping[str, str]) -> Document:
         """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
         name of the field or option, `NoQuorum` if no majority stores it."""
-        data = await finish_in_thread(_decode, kind, text)
-        document = await finish_in_thread(_read, kind, data, options)
-        await self._store_local(document.digest, data)
+        async with holding_thread_slot():  # once, or each waiting request would keep its decompressed document
+            data = await finish_in_thread(_decode, kind, text)
+            document = await finish_in_thread(_read, kind, data, options)
+            await self._store_local(document.digest, data)
         await self._replicate(document.digest, data)
         return document
 
