@@ -249,6 +249,19 @@ async def test_requests_that_wait_for_a_thread_do_not_load_their_torrent(tmp_pat
             assert process.memory_info().rss - before < 200_000_000
 
 
+async def test_rpc_lists_all_files_although_it_waits_for_a_thread(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        _, large = await node.call("POST", "/tasks", json.dumps(paused_torrent("large", 40_000)).encode(), JSON)
+        _, small = await node.post("/tasks", paused_torrent("small", 2))
+        with Host("127.0.0.1") as same_client:
+            request = f"GET /tasks/{large['id']}/live HTTP/1.1\r\nHost: localhost\r\n\r\n"
+            readers = [await same_client.send(node.port, request) for _ in range(8)]
+            await readers[0].readline()
+            _, answer = await node.post("/jsonrpc", {"id": 1, "method": "aria2.getFiles", "params": [small["id"]]})
+        assert len(answer["result"]) == 2
+
+
 @pytest.mark.parametrize(("kind", "status"), [("torrent", b"201"), ("torrent", b"400"), ("metalink", b"400")])
 async def test_compressed_uploads_do_not_pile_up_in_memory(kind: str, status: bytes, tmp_path: Path) -> None:
     filler = " " * 15_000_000

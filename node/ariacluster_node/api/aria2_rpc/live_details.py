@@ -131,17 +131,20 @@ class Details:
             if (document := task.spec.document) is not None and document.kind == "torrent"
         }
         missing = [document for digest, document in documents.items() if digest not in self._torrents]
-        if missing:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TORRENT_TIMEOUT_S):
-                    for document in missing:
-                        await self._read(document)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + TORRENT_TIMEOUT_S
+        for document in missing:
+            if clock() < deadline:
+                await self._read(document, deadline)
         return {digest: self._torrents[digest] for digest in documents if digest in self._torrents}
 
-    async def _read(self, document: Document) -> None:
+    async def _read(self, document: Document, deadline: float) -> None:
         try:
+            async with asyncio.timeout_at(deadline):
+                await self._documents.ensure_local(document.digest)
+            # Parsing has no deadline: it can't be stopped, and the client would get a wrong list of files.
             torrent = await self._documents.read_torrent(document)
-        except AriaClusterError:
+        except (AriaClusterError, TimeoutError):
             return
         _keep(self._torrents, document.digest, torrent)
 
