@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support import nodes, origin, processes
-from tests.support.fake_node import Ran, ariacluster
+from tests.support.cli import Ran, ariacluster
 from tests.support.nodes import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.integration.test_files import fetch
 from tests.support import nodes, origin
-from tests.support.fake_node import ariacluster
+from tests.support.cli import ariacluster
 from tests.support.processes import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]

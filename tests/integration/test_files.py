@@ -15,7 +15,7 @@ import pytest
 from yarl import URL
 
 from tests.support import nginx, nodes, origin, processes
-from tests.support.fake_node import ariacluster
+from tests.support.cli import ariacluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 

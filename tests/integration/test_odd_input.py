@@ -21,8 +21,8 @@ from ariacluster_ui import assets
 from tests.integration.test_attacks import admitted
 from tests.integration.test_files import fetch
 from tests.support import nodes, origin, torrent
+from tests.support.cli import ariacluster
 from tests.support.demo import webapp
-from tests.support.fake_node import ariacluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 

@@ -22,7 +22,7 @@ from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
 from tests.integration.test_attacks import admitted, write_to_log
 from tests.support import ftp, nodes, origin, processes, serving
-from tests.support.fake_node import ariacluster
+from tests.support.cli import ariacluster
 from tests.support.nodes import Cluster, Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]

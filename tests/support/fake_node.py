@@ -1,12 +1,9 @@
 """A node that answers the API on a real loopback port from a scripted table, for tests of the client and the command line."""
 
 import asyncio
-import os
-import sys
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
@@ -48,7 +45,6 @@ from ariacluster.protocol.resources import (
     ClusterResource,
     HistoryEntry,
     LiveResource,
-    LocationResource,
     NamedId,
     NodeResource,
     OtherClusterResource,
@@ -57,111 +53,8 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 
+from .resources import node, task
 from .serving import Api, Handler, answer, configured, merged, named
-
-START = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-
-
-def task(number: int, **changes: Any) -> TaskResource:
-    """A pending task; its id is derived from `number`."""
-    task_id = f"{number:08x}{number * 2654435761 % 2**32:08x}"
-    fresh = TaskResource(
-        id=task_id,
-        url=f"http://origin.example/file-{number}.bin",
-        urls=[f"http://origin.example/file-{number}.bin"],
-        name=f"file-{number}.bin",
-        status="pending",
-        priority="normal",
-        worker_id=None,
-        worker_name=None,
-        aria2_gid=task_id,
-        out=None,
-        dir="",
-        options={},
-        checksum=None,
-        tags={},
-        prefer_tags={},
-        node=None,
-        progress=0.0,
-        completed_bytes=0,
-        total_bytes=0,
-        download_speed=0,
-        connections=0,
-        error_message=None,
-        attempt=0,
-        max_attempts=5,
-        reason="waiting for a node with a free slot",
-        failures=[],
-        files=[],
-        result=None,
-        created_at=START + timedelta(seconds=number),
-        updated_at=START + timedelta(seconds=number),
-    )
-    return msgspec.structs.replace(fresh, **changes)
-
-
-def running(done: int, total: int, *, node: str = "alpha", speed: int = 1_000_000) -> dict[str, Any]:
-    """Return the fields of a running download."""
-    return {
-        "status": "downloading",
-        "worker_id": f"id-{node}",
-        "worker_name": node,
-        "attempt": 1,
-        "completed_bytes": done,
-        "total_bytes": total,
-        "progress": round(100 * done / total, 2) if total else 0.0,
-        "download_speed": speed,
-        "connections": 4,
-        "reason": "the fewest downloads",
-    }
-
-
-def completed(total: int, *, node: str = "alpha", path: str = "file.bin") -> dict[str, Any]:
-    location = LocationResource(node=NamedId(f"id-{node}", node), path=f"/srv/downloads/{path}")
-    stored = {"locations": [location], "stored_bytes": total}
-    return (
-        running(total, total, node=node, speed=0)
-        | stored
-        | {"status": "completed", "progress": 100.0, "connections": 0}
-    )
-
-
-def failed(message: str, *, node: str = "alpha") -> dict[str, Any]:
-    return running(0, 0, node=node, speed=0) | {"status": "failed", "error_message": message, "reason": message}
-
-
-def happened(seq: int, text: str, **changes: Any) -> HistoryEntry:
-    """Return a history entry. Entries are one minute apart."""
-    entry = HistoryEntry(seq=seq, at=START + timedelta(minutes=seq), kind="task_completed", text=text)
-    return msgspec.structs.replace(entry, **changes)
-
-
-def node(name: str, **changes: Any) -> NodeResource:
-    """An idle voter."""
-    fresh = NodeResource(
-        id=f"id-{name}",
-        name=name,
-        address="192.0.2.7",
-        port=8000,
-        status="online",
-        role="voter",
-        tags={},
-        total_slots=5,
-        used_slots=0,
-        download_speed=0,
-        upload_speed=0,
-        disk_free=812_000_000_000,
-        disk_total=2_000_000_000_000,
-        cpu_usage=7.0,
-        memory_usage=41.0,
-        uptime=93_784.0,
-        version="0.1.0",
-        aria2_version="1.37.0",
-        problem="",
-        last_seen=datetime.now(UTC),
-        download_folder="/srv/downloads",
-    )
-    return msgspec.structs.replace(fresh, **changes)
 
 
 class FakeNode(Api):
@@ -562,46 +455,3 @@ def _fits(task: TaskResource, wanted: TaskFilter) -> bool:
         and all(tag in pairs for tag in wanted.tag)
         and wanted.q.lower() in f"{task.name} {task.url}".lower()
     )
-
-
-class Ran(NamedTuple):
-    """The result of a CLI run."""
-
-    code: int
-    out: str
-    err: str
-
-
-Run = Callable[..., Awaitable[Ran]]
-"""Runs the CLI with these arguments in the test process."""
-
-
-async def ariacluster(*arguments: str, url: str = "", stdin: str = "", environ: Mapping[str, str] | None = None) -> Ran:
-    """Run the installed program as a subprocess and capture its output."""
-    process = await launch(*arguments, url=url, environ=environ)
-    out, err = await asyncio.wait_for(process.communicate(stdin.encode()), 30)
-    return Ran(process.returncode or 0, out.decode(), err.decode())
-
-
-async def launch(
-    *arguments: str,
-    url: str = "",
-    stdin: int = asyncio.subprocess.PIPE,
-    stdout: int = asyncio.subprocess.PIPE,
-    environ: Mapping[str, str] | None = None,
-) -> asyncio.subprocess.Process:
-    """Start the installed program; the caller waits for it."""
-    program = Path(sys.executable).parent / "ariacluster"
-    kept = {name: value for name, value in os.environ.items() if name not in _TERMINAL}
-    return await asyncio.create_subprocess_exec(
-        program,
-        *arguments,
-        stdin=stdin,
-        stdout=stdout,
-        stderr=asyncio.subprocess.PIPE,
-        env={**kept, "ARIACLUSTER_URL": url, **(environ or {})},
-    )
-
-
-_TERMINAL = ("COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE")
-"""Variables that would make the output depend on the user's terminal."""

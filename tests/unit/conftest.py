@@ -7,7 +7,8 @@ import pytest
 
 from ariacluster.cli.main import main
 from ariacluster.client.client import NodeClient
-from tests.support.fake_node import FakeNode, Ran, Run
+from tests.support.cli import Ran, Run
+from tests.support.fake_node import FakeNode
 
 
 @pytest.fixture

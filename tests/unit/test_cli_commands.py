@@ -27,7 +27,9 @@ from ariacluster.protocol.resources import (
     OtherClusterResource,
     TaskResource,
 )
-from tests.support.fake_node import FakeNode, Ran, Run, completed, failed, node, running, task
+from tests.support.cli import Ran, Run
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, node, running, task
 
 HOSTILE = "[red]x[/red] \x1b[2J\x07\x9b1m\u202egnp.exe :boom: " + "y" * 300 + " 🇬🇧日本.iso"
 

@@ -15,7 +15,9 @@ from ariacluster.cli.main import build
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.settings import SETTINGS
 from ariacluster.protocol.resources import OtherClusterResource
-from tests.support.fake_node import FakeNode, ariacluster, completed, failed, node, running, task
+from tests.support.cli import ariacluster
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, node, running, task
 
 ROOT = build()
 NOBODY = "http://127.0.0.1:1"

@@ -9,7 +9,9 @@ import pytest
 from ariacluster.cli.commands import events
 from ariacluster.protocol.events import History
 from ariacluster.protocol.resources import HistoryEntry
-from tests.support.fake_node import FakeNode, Ran, Run, happened, launch, task
+from tests.support.cli import Ran, Run, launch
+from tests.support.fake_node import FakeNode
+from tests.support.resources import happened, task
 
 
 def seqs(ran: Ran) -> list[int]:

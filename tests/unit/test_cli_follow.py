@@ -13,7 +13,8 @@ from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
 from ariacluster.protocol.resources import TaskResource
-from tests.support.fake_node import FakeNode, completed, failed, running, task
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, running, task
 
 MB = 1_000_000
 QUEUED: dict[str, Any] = {"status": "queued", "worker_id": "id-alpha", "worker_name": "alpha", "attempt": 1}

@@ -14,7 +14,9 @@ import msgspec
 import pytest
 
 from ariacluster.protocol.resources import StatusResource, TaskResource
-from tests.support.fake_node import FakeNode, ariacluster, completed, failed, launch, running, task
+from tests.support.cli import ariacluster, launch
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, running, task
 
 MB = 1_000_000
 

@@ -24,7 +24,9 @@ from ariacluster.client.events import Disconnected
 from ariacluster.protocol.events import Hello, History, Nodes, Summary
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import NamedId
-from tests.support.fake_node import FakeNode, ariacluster, completed, failed, happened, launch, node, running, task
+from tests.support.cli import ariacluster, launch
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, happened, node, running, task
 
 MB = 1_000_000
 

@@ -15,7 +15,9 @@ from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol.problems import Problem
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
-from tests.support.fake_node import FakeNode, Run, completed, task
+from tests.support.cli import Run
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, task
 
 
 def wanted(number: int, **fields: Any) -> TaskRequest:

@@ -8,7 +8,9 @@ import msgspec
 import pytest
 
 from ariacluster.protocol.resources import BulkResult, LiveFile, LiveResource, LiveServer, ResultResource
-from tests.support.fake_node import FakeNode, Run, completed, failed, node, running, task
+from tests.support.cli import Run
+from tests.support.fake_node import FakeNode
+from tests.support.resources import completed, failed, node, running, task
 
 
 def states(fake: FakeNode) -> list[str]:

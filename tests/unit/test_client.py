@@ -22,7 +22,8 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskCreate
-from tests.support.fake_node import FakeNode, task
+from tests.support.fake_node import FakeNode
+from tests.support.resources import task
 
 URL = "http://origin.example/a.bin"
 SHORT = 0.6

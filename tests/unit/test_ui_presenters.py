@@ -14,7 +14,7 @@ from ariacluster_ui.presenters import activity, cluster, nodes, settings
 from ariacluster_ui.presenters.allowed_actions import matching_filter
 from ariacluster_ui.presenters.files import file_query
 from tests.support.demo_world import World
-from tests.support.fake_node import node
+from tests.support.resources import node
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_ui.push import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store
 from tests.support.demo_world import World
-from tests.support.fake_node import node, running, task
+from tests.support.resources import node, running, task
 
 
 class FakeClient:

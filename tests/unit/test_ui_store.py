@@ -17,8 +17,8 @@ from ariacluster_node.api.quotas import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
 from tests.support.demo_world import World
-from tests.support.fake_node import node, running, task
 from tests.support.processes import until
+from tests.support.resources import node, running, task
 from tests.support.serving import served
 
 NOW = 1_000_000.0

@@ -19,8 +19,8 @@ from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads
 from ariacluster_ui.widgets import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
 from tests.support.demo_cluster import DemoCluster
 from tests.support.demo_world import Row
-from tests.support.fake_node import failed, running, task
 from tests.support.processes import until
+from tests.support.resources import failed, running, task
 from tests.support.torrent import bencode, padded
 from tests.support.ui_visitor import Visitor, visit
 

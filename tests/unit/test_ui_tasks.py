@@ -19,8 +19,8 @@ from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, 
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
 from ariacluster_ui.widgets import AppFrame, NodeCards, PageHeader, TaskList
 from tests.support.demo_cluster import DemoCluster
-from tests.support.fake_node import failed, task
 from tests.support.processes import until
+from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit
 
 STATES = {state.value for state in TaskState}
