@@ -10,9 +10,9 @@ import sys
 
 import msgspec
 
-from ariacluster.domain.cluster_choice import NodeInfo
-from ariacluster_node import logs
-from ariacluster_node.adapters.mdns.discovery import ZeroconfDiscovery
+from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
+from ariacluster_node.system import logs
+from ariacluster_node.system.node_info import NodeInfo
 
 ADDRESSES = ("::", "127.0.0.1")
 """Nodes listen on all interfaces, or on this machine only."""

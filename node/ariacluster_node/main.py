@@ -9,13 +9,14 @@ from typing import Annotated
 import structlog
 import typer
 
-import ariacluster_node.preload  # noqa: F401
+import ariacluster_node.system.preload  # noqa: F401
 from ariacluster.cli.framework import program
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
-from ariacluster_node import config, lifecycle, logs, terminal
-from ariacluster_node.adapters.systemd import SystemdNotifier
-from ariacluster_node.config import Settings
+from ariacluster_node import terminal
 from ariacluster_node.node import Node
+from ariacluster_node.system import config, lifecycle, logs
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.systemd import SystemdNotifier
 
 log = structlog.get_logger()
 

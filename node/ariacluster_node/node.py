@@ -18,81 +18,82 @@ from aiohttp import web
 from ariacluster import __version__
 from ariacluster.client import local_nodes
 from ariacluster.client.local_nodes import RunningNode
-from ariacluster.domain.cluster_choice import Membership
-from ariacluster.domain.commands import COMMAND_VERSION
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
-from ariacluster.protocol.peer_addresses import PeerAddresses
-from ariacluster_node import lifecycle, listening_sockets, logs, terminal
-from ariacluster_node.adapters import webapp_process
-from ariacluster_node.adapters.aria2.command_line import Aria2Flags
-from ariacluster_node.adapters.aria2.downloader import Aria2Downloader, NoDownloader
-from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy, node_proxies
-from ariacluster_node.adapters.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.adapters.notification_sender import AppriseSender
-from ariacluster_node.adapters.origin_probe import HttpOriginProbe, Resolver, trusted
-from ariacluster_node.adapters.peer_client import HttpPeerClient
-from ariacluster_node.adapters.raft import PySyncObjConsensus
-from ariacluster_node.adapters.secret_cipher import SivCipher
-from ariacluster_node.adapters.storage.download_folder import SAVED_FILE
-from ariacluster_node.adapters.storage.incoming_copies import IncomingFolder
-from ariacluster_node.adapters.storage.node_state import NodeState
-from ariacluster_node.adapters.storage.published_files import FileList, PublishedFiles
-from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
-from ariacluster_node.adapters.storage.uploaded_documents import DocumentFolder
-from ariacluster_node.adapters.system import LocalMachine, SystemClock, host_name, local_address
-from ariacluster_node.adapters.systemd import SystemdNotifier
-from ariacluster_node.api import connection_limits, peer_files
+from ariacluster_node import terminal
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
+from ariacluster_node.api import limits, peer_files
 from ariacluster_node.api import metrics as metrics_api
 from ariacluster_node.api.app import make_app
-from ariacluster_node.api.aria2_rpc import routes as aria2_rpc
-from ariacluster_node.api.aria2_rpc import secret as rpc_secret
-from ariacluster_node.api.aria2_rpc.live_details import Details
-from ariacluster_node.api.aria2_rpc.methods import Aria2Methods
-from ariacluster_node.api.aria2_rpc.notifications import Notifier
 from ariacluster_node.api.http import Services
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.security import RequestGuard
-from ariacluster_node.config import Settings
-from ariacluster_node.ports.downloader import Downloader
-from ariacluster_node.services.aria2_rpc_lists import TaskLists
-from ariacluster_node.services.bootstrap import Bootstrap
-from ariacluster_node.services.bulk import Bulk
-from ariacluster_node.services.cluster_clock import ClusterClock
-from ariacluster_node.services.cluster_status import Overview
-from ariacluster_node.services.copy_scheduler import CopyAudit, CopyScheduler
-from ariacluster_node.services.copy_transfers import CopyDownloader, FileSender
-from ariacluster_node.services.credential_encryption import CredentialStore, DecryptingOriginProbe
-from ariacluster_node.services.discovered_nodes import DiscoveredNodes
-from ariacluster_node.services.event_hub import EventHub
-from ariacluster_node.services.files import TaskFiles
-from ariacluster_node.services.forwarding import Forwarder
-from ariacluster_node.services.handoff import HandoffSource, HandoffTarget
-from ariacluster_node.services.heartbeats import Heartbeats
-from ariacluster_node.services.history_query import HistoryService
-from ariacluster_node.services.incidents import Incidents
-from ariacluster_node.services.leader import LostNodeMonitor, TaskScheduler, VoterManager
-from ariacluster_node.services.membership import LocalNode
-from ariacluster_node.services.merge_and_recovery import ClusterMerge
-from ariacluster_node.services.node_actions import NodeActions
-from ariacluster_node.services.node_liveness import NodeStatusTable
-from ariacluster_node.services.notifications import Notifications
-from ariacluster_node.services.origin_checks import BackgroundChecks
-from ariacluster_node.services.owner_links import OwnerLinks
-from ariacluster_node.services.replica import Replica
-from ariacluster_node.services.settings_updates import SettingsService
-from ariacluster_node.services.share_links import ShareLinks
-from ariacluster_node.services.submit import Submissions
-from ariacluster_node.services.task_actions import TaskActions
-from ariacluster_node.services.task_index import TaskIndex
-from ariacluster_node.services.task_query import TaskQuery
-from ariacluster_node.services.uploads import Documents
-from ariacluster_node.services.usage_meter import UsageMeter
-from ariacluster_node.services.worker import Worker
+from ariacluster_node.aria2.command_line import Aria2Flags
+from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
+from ariacluster_node.aria2.egress_proxy import EgressProxy, node_proxies
+from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Resolver, trusted
+from ariacluster_node.aria2_rpc import routes as aria2_rpc
+from ariacluster_node.aria2_rpc import secret as rpc_secret
+from ariacluster_node.aria2_rpc.lists import TaskLists
+from ariacluster_node.aria2_rpc.live_details import Details
+from ariacluster_node.aria2_rpc.methods import Aria2Methods
+from ariacluster_node.aria2_rpc.notifications import Notifier
+from ariacluster_node.cluster.bootstrap import Bootstrap
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.lost_members import LostNodeMonitor
+from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_state import NodeState
+from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.voter_changes import VoterManager
+from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.hub import EventHub
+from ariacluster_node.events.notification_sender import AppriseSender
+from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
+from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
+from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.download_folder import SAVED_FILE
+from ariacluster_node.storage.incoming_copies import IncomingFolder
+from ariacluster_node.storage.published_files import FileList, PublishedFiles
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.uploaded_documents import DocumentFolder
+from ariacluster_node.system import lifecycle, listening_sockets, logs, webapp_process
+from ariacluster_node.system.clock import SystemClock
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.machine import LocalMachine, host_name, local_address
+from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.systemd import SystemdNotifier
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.bulk_actions import Bulk
+from ariacluster_node.tasks.forwarding import Forwarder
+from ariacluster_node.tasks.owner_links import OwnerLinks
+from ariacluster_node.tasks.query import TaskIndex, TaskQuery
+from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.incidents import Incidents
+from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.usage_meter import UsageMeter
+from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()
 
@@ -432,7 +433,7 @@ class Node:
         peer_files.add_copy_routes(application, FileSender(self._replica, files))
         peer_files.add_partial_routes(application, HandoffSource(self._replica, self._folders, self._worker.writes))
         self._add_aria2_rpc(application, services)
-        await self._cleanup.enter_async_context(connection_limits.running_server(application, *self._api_sockets))
+        await self._cleanup.enter_async_context(limits.running_server(application, *self._api_sockets))
         self._cleanup.enter_context(local_nodes.registered(self._describe(), services.owner_token))
 
     def _create_guard(self) -> RequestGuard:

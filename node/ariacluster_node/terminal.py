@@ -7,9 +7,10 @@ from pathlib import Path
 from ariacluster.domain.history import Entry, Kind
 from ariacluster.domain.member import Member, host_port
 from ariacluster.messages import to_text
-from ariacluster.protocol.serializers import event_message, to_datetime
-from ariacluster_node.config import Settings
-from ariacluster_node.logs import printable
+from ariacluster.time_zones import to_datetime
+from ariacluster_node.state.serializers import event_message
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.logs import printable
 
 HIDDEN = frozenset({Kind.TASK_ASSIGNED, Kind.TASK_EDITED, Kind.LEADER_ELECTED})
 """Events that nobody has to know about."""

@@ -15,11 +15,11 @@ from typing import NamedTuple
 import msgspec
 from aiohttp import web
 
-from ariacluster.domain.commands import Register
 from ariacluster.domain.member import Progress, StatusReport
-from ariacluster.protocol.peers import ReportFrame
-from ariacluster_node.adapters.peer_client import HttpPeerClient
 from ariacluster_node.api.app import make_app
+from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.cluster.peer_messages import ReportFrame
+from ariacluster_node.state.commands import Register
 from tests.support.fake_site import WELCOME, FakeSite, SiteNode, until
 
 NODES = 32

@@ -3,8 +3,8 @@
 import sys
 from dataclasses import replace
 
-from ariacluster.domain.commands import Resume
 from ariacluster.domain.task import TaskState
+from ariacluster_node.state.commands import Resume
 
 from .checks import judge
 from .faults import ASKED, FAULTS, Fault, outcome

@@ -1,7 +1,7 @@
 """Final checks, after the cluster has settled."""
 
-from ariacluster.domain.commands import Cancel, Pause, Remove
 from ariacluster.domain.task import FINAL, TaskState
+from ariacluster_node.state.commands import Cancel, Pause, Remove
 
 from .world import Fleet
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ariacluster.domain.commands import Cancel, Drain, Pause, Relink, Remove, Resume
 from ariacluster.domain.task import TaskState
+from ariacluster_node.state.commands import Cancel, Drain, Pause, Relink, Remove, Resume
 
 from .checks import Asked
 from .machine import Machine

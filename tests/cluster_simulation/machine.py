@@ -5,24 +5,23 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ariacluster.domain.commands import Command, Complete, Fail
 from ariacluster.domain.member import Member, Progress, StatusReport
-from ariacluster.domain.reconcile import (
+from ariacluster.domain.task import Task, TaskSpec
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import Command, Complete, Fail
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteStaging,
-    Download,
     PublishFiles,
-    Receipt,
     RemoveDownload,
     ReportFailed,
-    StagingFolder,
     StartTransfer,
     StopTransfer,
     Transfer,
 )
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import Task, TaskSpec
 from tests.support.node_model import NodeModel, result_of
 
 from .timeline import describe_action

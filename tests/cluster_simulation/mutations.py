@@ -5,11 +5,13 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ariacluster.domain import placement, reconcile, scheduler
-from ariacluster.domain.commands import Refusal
-from ariacluster.domain.reconcile import Action, AddDownload, StagingFolder, StopTransfer
-from ariacluster.domain.state import StateStore
 from ariacluster.domain.task import Task
+from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.commands import Refusal
+from ariacluster_node.state.store import StateStore
+from ariacluster_node.storage.interface import StagingFolder
+from ariacluster_node.worker import reconcile
+from ariacluster_node.worker.reconcile import Action, AddDownload, StopTransfer
 from tests.support import node_model
 
 
@@ -88,7 +90,7 @@ def _ignores_receipts(patch: pytest.MonkeyPatch) -> None:
 
 
 def _never_releases(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(scheduler._Decision, "_release", lambda _self: iter(()))
+    patch.setattr(decisions._Decision, "_release", lambda _self: iter(()))
 
 
 def _assigns_to_any_node(patch: pytest.MonkeyPatch) -> None:
@@ -96,7 +98,7 @@ def _assigns_to_any_node(patch: pytest.MonkeyPatch) -> None:
 
 
 def _ignores_origin_limits(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(scheduler._Decision, "_connections", lambda _self, _task, _origins: 0)
+    patch.setattr(decisions._Decision, "_connections", lambda _self, _task, _origins: 0)
 
 
 def _assigns_to_drained_nodes(patch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,10 @@
 
 from collections.abc import Callable
 
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.domain.task import FINAL, Priority, Task, TaskSpec, TaskState
+from ariacluster_node.state.commands import (
     Cancel,
     Command,
     Drain,
@@ -15,9 +18,6 @@ from ariacluster.domain.commands import (
     Undrain,
     Unregister,
 )
-from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import FINAL, Priority, Task, TaskSpec, TaskState
 
 from .checks import Asked, judge
 from .faults import fill

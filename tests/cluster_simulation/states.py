@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ariacluster.domain.commands import Drain, Pause
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster_node.state.commands import Drain, Pause
 
 from .machine import Machine
 from .world import Fleet

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from ariacluster.domain.aria2_errors import CANNOT_RESUME
 from ariacluster.domain.task import TaskState
+from ariacluster_node.state.retry import CANNOT_RESUME
 
 from .rounds import Round
 

@@ -1,7 +1,7 @@
 """Formats events for the timeline."""
 
-from ariacluster.domain.commands import Assign, Command, Complete, Move, Outcome, Submit
-from ariacluster.domain.reconcile import (
+from ariacluster_node.state.commands import Assign, Command, Complete, Move, Outcome, Submit
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteFiles,

@@ -3,8 +3,12 @@
 import random
 from collections.abc import Callable, Iterator
 
-from ariacluster.domain import placement, scheduler
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member, NodeView
+from ariacluster.domain.origin_servers import origins_of
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import FINAL, Task, TaskSpec, TaskState
+from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.commands import (
     Assign,
     Command,
     Complete,
@@ -20,13 +24,9 @@ from ariacluster.domain.commands import (
     TaskCommand,
     UpdateSettings,
 )
-from ariacluster.domain.member import Member, NodeView
-from ariacluster.domain.origin_servers import origins_of
-from ariacluster.domain.queue import overtakes, requirements_of
-from ariacluster.domain.reconcile import DeleteStaging
-from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import FINAL, Task, TaskSpec, TaskState
+from ariacluster_node.state.queue import overtakes, requirements_of
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.worker.reconcile import DeleteStaging
 
 from .fault_rates import STORMY, FaultRates
 from .machine import Machine
@@ -236,7 +236,7 @@ class Fleet:
                 return
             leader.catch_up(len(self.log))
             now = self.now + leader.skew
-            commands = scheduler.decide(leader.table, self._views(leader), now, node_timeout=NODE_TIMEOUT)
+            commands = decisions.decide(leader.table, self._views(leader), now, node_timeout=NODE_TIMEOUT)
             if not commands:
                 return
             self._check_decision(leader, commands, now)
@@ -311,7 +311,7 @@ class Fleet:
             extra = placement.MAX_PREFETCH_TASKS if quick else placement.PREFETCH_TASKS
             behind = sum(overtakes(table.tasks[command.task], idle) for idle in table.idle_at(command.node))
             if behind and isinstance(command, Assign):
-                extra = max(extra, behind + scheduler.OVERTAKING_TASKS)
+                extra = max(extra, behind + decisions.OVERTAKING_TASKS)
             if loads[command.node] > table.settings.slots_of(view.member) + extra:
                 raise self.broken(f"{command.node} gets too many tasks", command.task)
             if view.member.drain_until is not None or not view.online:

@@ -17,16 +17,15 @@ from urllib.parse import urlsplit
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.aria2_errors import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
-from ariacluster.domain.document_file import DocumentFile, file_of
 from ariacluster.domain.metalink import V4
-from ariacluster.domain.reconcile import Download
-from ariacluster_node.adapters.aria2 import egress_proxy as egress_module
-from ariacluster_node.adapters.aria2 import egress_tunnel
-from ariacluster_node.adapters.aria2.command_line import Aria2Flags
-from ariacluster_node.adapters.aria2.downloader import Aria2Downloader
-from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
-from ariacluster_node.ports.downloader import Job
+from ariacluster_node.aria2 import egress_proxy as egress_module
+from ariacluster_node.aria2 import egress_tunnel
+from ariacluster_node.aria2.command_line import Aria2Flags
+from ariacluster_node.aria2.document_file import DocumentFile, file_of
+from ariacluster_node.aria2.downloader import Aria2Downloader
+from ariacluster_node.aria2.egress_proxy import EgressProxy
+from ariacluster_node.aria2.interface import Download, Job
+from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ftp, ports, serving
 from tests.support.origin import Origin, responding
 from tests.support.origin import serving as serving_origin

@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.adapters.secret_cipher import SivCipher
-from ariacluster_node.ports.system import SecretCipher
+from ariacluster_node.state.credential_encryption import SecretCipher, SivCipher
 from tests.support.fake_cipher import FakeCipher
 
 KEY, OTHER = b"k" * 32, b"o" * 32

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster.domain.commands import MAX_PROPOSAL_BYTES
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -22,8 +21,8 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     UnsupportedCommand,
 )
-from ariacluster_node.adapters.raft import PySyncObjConsensus
-from ariacluster_node.ports.consensus import Consensus
+from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus
 from tests.support.fake_consensus import FakeCluster, FakeConsensus
 from tests.support.ledger import BOOM, FOREIGN, Ledger
 from tests.support.ports import free_port

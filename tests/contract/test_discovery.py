@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Callable
 import msgspec
 import pytest
 
-from ariacluster.domain.cluster_choice import NodeInfo
-from ariacluster_node.adapters.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.ports.network import Discovery
+from ariacluster_node.cluster.discovered_nodes import Discovery
+from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
+from ariacluster_node.system.node_info import NodeInfo
 from tests.support.fake_discovery import FakeDiscovery, FakeMulticast, wait_until
 
 Make = Callable[[], Discovery]

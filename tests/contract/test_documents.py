@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.adapters.storage.uploaded_documents import DocumentFolder
-from ariacluster_node.ports.storage import DocumentStore
+from ariacluster_node.storage.uploaded_documents import DocumentFolder, DocumentStore
 from tests.support.fake_documents import FakeDocumentStore
 
 DATA = b"a document"

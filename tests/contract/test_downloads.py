@@ -8,12 +8,17 @@ from typing import Protocol
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster.domain.partial import Partial, PartialFile
-from ariacluster.domain.reconcile import Receipt
 from ariacluster.domain.task import MAX_FILES, FileEntry
-from ariacluster_node.adapters.storage.published_files import FileList
-from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
-from ariacluster_node.ports.storage import DownloadStorage, OpenRequest, PublishRequest
+from ariacluster_node.storage.interface import (
+    DownloadStorage,
+    OpenRequest,
+    Partial,
+    PartialFile,
+    PublishRequest,
+    Receipt,
+)
+from ariacluster_node.storage.published_files import FileList
+from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
 from tests.support.fake_downloads import FakeDownloadStorage
 from tests.support.single_calls import discard, publish

@@ -12,9 +12,9 @@ import pytest
 from ariacluster.domain.errors import NotFound
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import FileEntry
-from ariacluster_node.adapters.storage.published_files import FileList, PublishedFiles
-from ariacluster_node.adapters.storage.safe_paths import DATA
-from ariacluster_node.ports.storage import FileStore, FileToZip, PublishedFile
+from ariacluster_node.storage.interface import FileStore, FileToZip, PublishedFile
+from ariacluster_node.storage.published_files import FileList, PublishedFiles
+from ariacluster_node.storage.safe_paths import DATA
 from tests.support.fake_file_store import FakeFileStore
 
 COMPLETED, RUNNING, NODE = "a" * 16, "b" * 16, "e" * 16

@@ -8,9 +8,8 @@ from typing import Protocol
 import pytest
 
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.adapters import origin_probe
-from ariacluster_node.adapters.origin_probe import HttpOriginProbe
-from ariacluster_node.ports.network import OriginProbe, Probe
+from ariacluster_node.aria2 import origin_probe
+from ariacluster_node.aria2.origin_probe import HttpOriginProbe, OriginProbe, Probe
 from tests.support import nginx, ports
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_origins import FakeOriginProbe

@@ -3,11 +3,11 @@
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.cluster_choice import NodeInfo
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import parse_address
-from ariacluster.protocol.peer_addresses import PeerAddresses
-from ariacluster_node.adapters.peer_client import HttpPeerClient
+from ariacluster_node.cluster.peer_client import HttpPeerClient
+from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.system.peer_addresses import PeerAddresses
 from tests.support import serving
 
 OWN = NodeInfo(node_id="a", node_name="a", cluster_name="c", address="198.51.100.1", port=8000)

@@ -9,10 +9,9 @@ from aiohttp import web
 
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster_node.adapters.peer_client import HttpPeerClient
 from ariacluster_node.api import peer_files
 from ariacluster_node.api.app import make_app
-from ariacluster_node.ports.network import PeerClient
+from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from tests.support.fake_site import WELCOME, FakeSite, SiteNode
 from tests.support.serving import port_of, served
 

@@ -6,13 +6,12 @@ from typing import NamedTuple
 
 import pytest
 
-from ariacluster.domain.commands import Assign, Complete, Start, Submit
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady
 from ariacluster.domain.task import FileEntry, Result
-from ariacluster_node.adapters.peer_client import HttpPeerClient
 from ariacluster_node.api import files, peer_files
 from ariacluster_node.api.app import make_app
-from ariacluster_node.ports.network import FileRange, PeerClient
+from ariacluster_node.cluster.peer_client import FileRange, HttpPeerClient, PeerClient
+from ariacluster_node.state.commands import Assign, Complete, Start, Submit
 from tests.support.fake_site import SPEC, WELCOME, FakeSite
 from tests.support.serving import port_of, served
 

@@ -10,20 +10,18 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.commands import Assign, Move, Start, Submit
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, NotReady, Unavailable
-from ariacluster.domain.partial import Partial, PartialFile
-from ariacluster.protocol import partials as protocol
 from ariacluster.protocol import routes
-from ariacluster.protocol.peers import peer_token
-from ariacluster_node.adapters.peer_client import HttpPeerClient
-from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
 from ariacluster_node.api import peer_files
 from ariacluster_node.api.app import make_app
-from ariacluster_node.ports.network import PeerClient
-from ariacluster_node.ports.storage import DownloadStorage
-from ariacluster_node.services import handoff
-from ariacluster_node.services.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.cluster import peer_messages as protocol
+from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
+from ariacluster_node.cluster.peer_messages import peer_token
+from ariacluster_node.state.commands import Assign, Move, Start, Submit
+from ariacluster_node.storage.interface import DownloadStorage, Partial, PartialFile
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.worker import handoff
+from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from tests.support.control_file import control_file
 from tests.support.fake_downloads import FakeDownloadStorage
 from tests.support.fake_site import SPEC, WELCOME, FakeSite, until

@@ -3,15 +3,17 @@
 from collections.abc import Callable
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.cluster_choice import NodeInfo
-from ariacluster.domain.commands import Pause, Proposal
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.domain.metalink import V3, V4, read_metalink
 from ariacluster.domain.torrent import read_torrent
-from ariacluster.protocol import input_file, log_codec, peers
-from ariacluster_node.adapters.mdns.service_info import entry_name, from_txt, to_txt
-from ariacluster_node.adapters.raft.transport import messages
+from ariacluster.protocol import input_file
+from ariacluster_node.cluster import peer_messages
+from ariacluster_node.cluster.mdns.service_info import entry_name, from_txt, to_txt
+from ariacluster_node.raft.transport import messages
+from ariacluster_node.state import log_codec
+from ariacluster_node.state.commands import Pause, Proposal
+from ariacluster_node.system.node_info import NodeInfo
 
 Reader = Callable[[bytes], object]
 
@@ -53,7 +55,7 @@ READERS: dict[str, Reader] = {
     "link": link,
     "links": links,
     "proposal": log_codec.decode_proposal,
-    "report": peers.decode_report,
+    "report": peer_messages.decode_report,
     "raft": raft,
     "announcement": announcement,
 }
@@ -78,7 +80,9 @@ SEEDS: dict[str, list[bytes]] = {
         messages.encode([messages.InstallSnapshot(3, 2, 1, 9, 0, b"snapshot", 0.5), messages.ForwardProposal(1, b"x")]),
     ],
     "announcement": [b"\n".join(key.encode() + b"=" + value for key, value in to_txt(NODE).items())],
-    "report": [peers.encode(peers.ReportFrame(StatusReport(node="n", tasks={"a": Progress(attempt=1)})))],
+    "report": [
+        peer_messages.encode(peer_messages.ReportFrame(StatusReport(node="n", tasks={"a": Progress(attempt=1)})))
+    ],
 }
 """The initial corpus."""
 

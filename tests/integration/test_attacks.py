@@ -19,12 +19,13 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
-from ariacluster.domain.cluster_choice import JoinRequest, Membership, NodeInfo
-from ariacluster.domain.commands import Command, Proposal, Submit
 from ariacluster.domain.task import Document, TaskSpec
-from ariacluster.protocol import log_codec, routes
-from ariacluster.protocol.peers import peer_token
-from ariacluster_node.adapters.raft.transport import messages
+from ariacluster.protocol import routes
+from ariacluster_node.cluster.peer_messages import peer_token
+from ariacluster_node.raft.transport import messages
+from ariacluster_node.state import log_codec
+from ariacluster_node.state.commands import Command, Proposal, Submit
+from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
 from tests.integration.test_raft_hostile import Rogue, secret_of
 from tests.support import nodes, ports, processes
 from tests.support.commands import output_of

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.metalink import V4
-from ariacluster_node.adapters.aria2.binary import locate
+from ariacluster_node.aria2.binary import locate
 from tests.support import nodes, processes
 from tests.support.origin import EXPIRED, serving
 from tests.support.torrent import Bencodable, bencode

@@ -15,8 +15,8 @@ import pytest
 
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
 from ariacluster.domain.metalink import MAX_FILES, V4
-from ariacluster_node.adapters.storage.safe_paths import remove
-from ariacluster_node.services.worker_completion import SMALL_FILE
+from ariacluster_node.storage.safe_paths import remove
+from ariacluster_node.worker.completion import SMALL_FILE
 from tests.integration.test_copies import stored_on
 from tests.integration.test_files import fetch
 from tests.support import faulty_node, nodes, origin, torrent

@@ -19,7 +19,7 @@ from yarl import URL
 
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes
-from ariacluster.protocol.peers import peer_token
+from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui.quotas import CONNECTIONS
 from tests.integration.test_attacks import admitted
 from tests.integration.test_files import fetch

@@ -16,7 +16,7 @@ from nicegui import __version__ as nicegui_version
 from yarl import URL
 
 from ariacluster.protocol import routes
-from ariacluster.protocol.peers import peer_token
+from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui import assets
 from tests.integration.test_attacks import admitted
 from tests.integration.test_files import fetch

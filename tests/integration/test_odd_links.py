@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
 LINK = "http://[::1]@nas/film.mkv"
 
-SAVES_OFTEN = "from ariacluster_node.adapters.raft import compaction; compaction.COMPACT_BYTES = 2_000; "
+SAVES_OFTEN = "from ariacluster_node.raft import compaction; compaction.COMPACT_BYTES = 2_000; "
 CHECKS_LITTLE = "from ariacluster.domain import task_validation; task_validation._url = lambda url, field: 'http'; "
 RUN = "from ariacluster_node.main import main; main()"
 

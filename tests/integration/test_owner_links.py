@@ -14,12 +14,12 @@ from aiohttp import web
 
 from ariacluster.client import local_nodes
 from ariacluster.client.client import NodeClient
-from ariacluster.domain.commands import Submit
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.metalink import V4
 from ariacluster.domain.task import TaskSpec
 from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskCreate
+from ariacluster_node.state.commands import Submit
 from tests.integration.test_attacks import admitted, write_to_log
 from tests.support import ftp, nodes, origin, processes, serving
 from tests.support.cli import ariacluster

@@ -24,13 +24,14 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from ariacluster.domain.errors import StartFailed
-from ariacluster_node.adapters.raft import PySyncObjConsensus, pysyncobj_patch
-from ariacluster_node.adapters.raft.store.disk import Disk
-from ariacluster_node.adapters.raft.store.snapshots import SnapshotMeta, Snapshots
-from ariacluster_node.adapters.raft.store.wal import Wal
-from ariacluster_node.adapters.raft.transport import messages
-from ariacluster_node.adapters.raft.transport.connection import Hello
-from ariacluster_node.adapters.raft.transport.noise import Cipher, Handshake
+from ariacluster_node.raft import pysyncobj_patch
+from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.raft.store.disk import Disk
+from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
+from ariacluster_node.raft.store.wal import Wal
+from ariacluster_node.raft.transport import messages
+from ariacluster_node.raft.transport.connection import Hello
+from ariacluster_node.raft.transport.noise import Cipher, Handshake
 from tests.support import processes
 from tests.support.ledger import Ledger
 from tests.support.ports import free_ports

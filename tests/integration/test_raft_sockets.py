@@ -14,10 +14,10 @@ import psutil
 import pytest
 from structlog.testing import capture_logs
 
-from ariacluster_node.adapters.raft.transport.connection import MAX_BACKLOG_BYTES
-from ariacluster_node.adapters.raft.transport.connection_pool import PeerConnections
-from ariacluster_node.adapters.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
-from ariacluster_node.adapters.raft.transport.sockets import Sockets
+from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES
+from ariacluster_node.raft.transport.connection_pool import PeerConnections
+from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
+from ariacluster_node.raft.transport.sockets import Sockets
 
 SECRET = bytes(range(32))
 

@@ -10,8 +10,8 @@ from typing import Any
 import psutil
 import pytest
 
-from ariacluster.domain.aria2_crashes import ISOLATE_AFTER
 from ariacluster.messages import to_text
+from ariacluster_node.aria2.crashes import ISOLATE_AFTER
 from tests.integration.test_failures import small_disk
 from tests.support import nodes, ports
 from tests.support.certificates import own_certificate

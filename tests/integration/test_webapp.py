@@ -12,8 +12,8 @@ import psutil
 import pytest
 from structlog.testing import capture_logs
 
-from ariacluster_node.adapters import webapp_process
-from ariacluster_node.lifecycle import background_tasks
+from ariacluster_node.system import webapp_process
+from ariacluster_node.system.lifecycle import background_tasks
 from tests.support import nginx, ports
 from tests.support.nodes import Node
 from tests.support.processes import until

@@ -17,10 +17,10 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from ariacluster.domain.cluster_choice import Membership
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
-from ariacluster_node.adapters.raft.transport.connection import Hello
-from ariacluster_node.adapters.raft.transport.noise import Handshake
+from ariacluster_node.raft.transport.connection import Hello
+from ariacluster_node.raft.transport.noise import Handshake
+from ariacluster_node.system.node_info import Membership
 from tests.integration.test_raft_hostile import secret_of
 
 from . import available

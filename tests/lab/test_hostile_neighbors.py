@@ -6,8 +6,7 @@ import sys
 
 import pytest
 
-from ariacluster_node.api.connection_limits import MAX_PER_CLIENT
-from ariacluster_node.api.quotas import MAX_STREAMS
+from ariacluster_node.api.limits import MAX_PER_CLIENT, MAX_STREAMS
 
 from . import available
 from .host import Host

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.cluster_choice import NodeInfo
 from ariacluster.protocol import routes
+from ariacluster_node.system.node_info import NodeInfo
 
 from . import available
 from .host import Host

@@ -9,7 +9,10 @@ from typing import Any, NamedTuple
 import msgspec
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
@@ -42,10 +45,7 @@ from ariacluster.domain.commands import (
     UpdateSettings,
     Withdraw,
 )
-from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.state.state_machine import ClusterState
 
 TASKS = ("t0", "t1", "t2")
 NODES = ("a", "b", "c", "d")

@@ -3,10 +3,10 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain import snapshot
-from ariacluster.domain.commands import Command, MarkLost, Register, Remove, Unregister
-from ariacluster.domain.locations import locations_of
 from ariacluster.domain.task import Copies
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.commands import Command, MarkLost, Register, Remove, Unregister
+from ariacluster_node.state.locations import locations_of
 from tests.support.delivery_model import DeliveryModel
 
 NODES = "abcd"

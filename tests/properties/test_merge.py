@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import Proposal
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.state_merge import export_commands, resolve_conflict
 from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.commands import Proposal
+from ariacluster_node.state.merge import export_commands, resolve_conflict
+from ariacluster_node.state.state_machine import ClusterState
 from tests.support.invariants import check
 
 from .strategies import START, Author, Step, histories

@@ -6,9 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ariacluster.domain import snapshot
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.protocol import log_codec
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.state_machine import ClusterState
 from tests.support import pythons, replay
 from tests.support.invariants import derived
 from tests.support.odd_tasks import log_of

@@ -6,8 +6,9 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import Proposal, Submit
-from ariacluster.domain.queue import (
+from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster_node.state.commands import Proposal, Submit
+from ariacluster_node.state.queue import (
     AGE_MS,
     Origins,
     PendingQueue,
@@ -18,8 +19,7 @@ from ariacluster.domain.queue import (
     queue_position,
     requirements_of,
 )
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster_node.state.state_machine import ClusterState
 
 LINKS = (("http://one/f",), ("http://two/f",), ("http://one/f", "http://two/f"), ("magnet:?xt=urn:btih:0",))
 TAGS: tuple[dict[str, str], ...] = ({}, {"gpu": "yes"})

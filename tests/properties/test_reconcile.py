@@ -5,7 +5,10 @@ from typing import NamedTuple
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import ASSIGNED, Result, Task, TaskSpec, TaskState
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
@@ -23,27 +26,23 @@ from ariacluster.domain.commands import (
     Start,
     Submit,
 )
-from ariacluster.domain.member import Member
-from ariacluster.domain.reconcile import (
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteStaging,
-    Download,
     PublishFiles,
-    Receipt,
     RemoveDownload,
     ReportCompleted,
     ReportFailed,
     ReportStarted,
     ReportTransferred,
-    StagingFolder,
     StartTransfer,
     StopTransfer,
     batch_by_kind,
     task_of,
 )
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import ASSIGNED, Result, Task, TaskSpec, TaskState
 from tests.support.node_model import NodeModel, result_of
 
 ME, OTHER = "a", "b"

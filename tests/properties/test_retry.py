@@ -3,13 +3,12 @@
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.aria2_errors import CAUSES, cause
-from ariacluster.domain.commands import Assign, Command, Fail, Proposal, Register, Submit
 from ariacluster.domain.member import Member, NodeView, StatusReport
-from ariacluster.domain.retry import MAX_OUTAGE_MS
-from ariacluster.domain.scheduler import decide
-from ariacluster.domain.state_machine import ClusterState
 from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster_node.scheduler.decisions import decide
+from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
+from ariacluster_node.state.retry import CAUSES, MAX_OUTAGE_MS, cause
+from ariacluster_node.state.state_machine import ClusterState
 
 HOUR_MS = 3_600_000
 MOST_IN_AN_HOUR = 100

@@ -7,7 +7,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member, NodeView, Progress, StatusReport
+from ariacluster.domain.origin_servers import origins_of, wanted_connections
+from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
+from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
+from ariacluster.messages import to_text
+from ariacluster_node.scheduler.decisions import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide
+from ariacluster_node.scheduler.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS, explain, origin_wait_reason
+from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
@@ -19,17 +26,9 @@ from ariacluster.domain.commands import (
     Submit,
     UpdateSettings,
 )
-from ariacluster.domain.member import Member, NodeView, Progress, StatusReport
-from ariacluster.domain.origin_servers import origins_of, wanted_connections
-from ariacluster.domain.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS
-from ariacluster.domain.queue import overtakes
-from ariacluster.domain.scheduler import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide
-from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
-from ariacluster.domain.snapshot import parts, restore, take
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
-from ariacluster.domain.wait_reasons import explain, origin_wait_reason
-from ariacluster.messages import to_text
+from ariacluster_node.state.queue import overtakes
+from ariacluster_node.state.snapshot import parts, restore, take
+from ariacluster_node.state.state_machine import ClusterState
 from tests.support.invariants import Witness
 
 from .strategies import NODE_TIMEOUT, POLICIES, Author, Step, histories, members, specs

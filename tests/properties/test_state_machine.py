@@ -6,11 +6,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from ariacluster.domain import snapshot
-from ariacluster.domain.commands import CompleteEarlier, Proposal, Refusal, Register
 from ariacluster.domain.member import Member
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.protocol import log_codec
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, Register
+from ariacluster_node.state.state_machine import ClusterState
 from tests.support.invariants import Witness, check, derived
 
 from .strategies import START, Author, Step, histories

@@ -17,7 +17,11 @@ import structlog
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.commands import (
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import FailureKind, TaskSpec, TaskState, spec_hash
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
@@ -39,34 +43,29 @@ from ariacluster.domain.commands import (
     Start,
     Submit,
 )
-from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.member import Member
-from ariacluster.domain.reconcile import (
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.storage.interface import PublishRequest, StagingFolder
+from ariacluster_node.storage.published_files import FileList
+from ariacluster_node.storage.safe_paths import remove
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteFiles,
     DeleteStaging,
-    Download,
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
     ReportStarted,
     ReportTransferred,
-    StagingFolder,
     StartTransfer,
     StopTransfer,
     Transfer,
     content_hash,
     plan,
 )
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import FailureKind, TaskSpec, TaskState, spec_hash
-from ariacluster_node.adapters.storage.published_files import FileList
-from ariacluster_node.adapters.storage.safe_paths import remove
-from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
-from ariacluster_node.ports.storage import PublishRequest
 from tests.support.control_file import control_file
-from tests.unit.test_storage_staging import Fuse, PowerLoss, write
+from tests.unit.storage.test_staging import Fuse, PowerLoss, write
 
 TASKS = ("00000000000000aa", "00000000000000bb")
 DIRS = ("", "media", "disk/new")

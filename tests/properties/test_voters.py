@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from ariacluster.domain.voter_selection import (
+from ariacluster_node.cluster.voter_selection import (
     REACHABLE_S,
     REPLACE_S,
     STABLE_S,

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from ariacluster_node.adapters.raft.core_interfaces import Outcome
+from ariacluster_node.raft.core_interfaces import Outcome
 
 from .process import Process
 from .tokens import Token

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 from pysyncobj.syncobj import _RAFT_STATE
 
-from ariacluster_node.adapters.raft.node_base import MEMBERSHIP
-from ariacluster_node.adapters.raft.voter_configuration import majority
+from ariacluster_node.raft.node_base import MEMBERSHIP
+from ariacluster_node.raft.voter_configuration import majority
 
 from .ledger import command_of
 

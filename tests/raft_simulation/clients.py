@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from ariacluster_node.adapters.raft.core_interfaces import Outcome
+from ariacluster_node.raft.core_interfaces import Outcome
 
 from .ledger import payload_of
 from .process import Process

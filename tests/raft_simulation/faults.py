@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ariacluster_node.adapters.raft.voter_configuration import majority
+from ariacluster_node.raft.voter_configuration import majority
 
 from .machine import Machine
 from .process import Process

@@ -6,16 +6,11 @@ A mutation patches modules permanently, so each runs in its own process.
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ariacluster_node.adapters.raft import core, voter_configuration
-from ariacluster_node.adapters.raft.pysyncobj_patch import now
-from ariacluster_node.adapters.raft.store import wal, wal_format
-from ariacluster_node.adapters.raft.store.wal_format import State
-from ariacluster_node.adapters.raft.transport.messages import (
-    AppendEntries,
-    InstallSnapshot,
-    RequestVote,
-    RequestVoteReply,
-)
+from ariacluster_node.raft import core, voter_configuration
+from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.store import wal, wal_format
+from ariacluster_node.raft.store.wal_format import State
+from ariacluster_node.raft.transport.messages import AppendEntries, InstallSnapshot, RequestVote, RequestVoteReply
 from tests.support import power
 
 from .ledger import Ledger

@@ -7,7 +7,7 @@ kill, reset or address change, and the other end may never notice.
 import collections
 from typing import TYPE_CHECKING
 
-from ariacluster_node.adapters.raft.transport.connection import StreamHandler
+from ariacluster_node.raft.transport.connection import StreamHandler
 
 if TYPE_CHECKING:
     from .process import Process

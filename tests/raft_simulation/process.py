@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 import pysyncobj.syncobj
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.adapters.raft.core import Core
-from ariacluster_node.adapters.raft.core_interfaces import Outcome, Status
-from ariacluster_node.adapters.raft.store.disk import DiskFailed
-from ariacluster_node.adapters.raft.store.snapshots import SnapshotMeta, Snapshots
-from ariacluster_node.adapters.raft.store.wal import Wal, Write
-from ariacluster_node.adapters.raft.transport.connection_pool import PeerConnections
-from ariacluster_node.adapters.raft.transport.messages import (
+from ariacluster_node.raft.core import Core
+from ariacluster_node.raft.core_interfaces import Outcome, Status
+from ariacluster_node.raft.store.disk import DiskFailed
+from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
+from ariacluster_node.raft.store.wal import Wal, Write
+from ariacluster_node.raft.transport.connection_pool import PeerConnections
+from ariacluster_node.raft.transport.messages import (
     AppendEntriesReply,
     ForwardProposal,
     Inconsistent,

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from ariacluster_node.adapters.raft.timing import Timing
+from ariacluster_node.raft.timing import Timing
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):

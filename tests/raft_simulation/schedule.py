@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ariacluster_node.adapters.raft import pysyncobj_patch
+from ariacluster_node.raft import pysyncobj_patch
 
 from .checks import Violation
 from .profiles import PROFILES

@@ -2,9 +2,9 @@
 
 import random
 
-from ariacluster_node.adapters.raft import core, leader
-from ariacluster_node.adapters.raft.store import snapshots, wal
-from ariacluster_node.adapters.raft.transport import connection_pool
+from ariacluster_node.raft import core, leader
+from ariacluster_node.raft.store import snapshots, wal
+from ariacluster_node.raft.transport import connection_pool
 
 _SIZES = (
     (wal, "SEGMENT_BYTES", (2 * 1024, 6 * 1024, 30 * 1024)),

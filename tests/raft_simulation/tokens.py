@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.adapters.raft.core_interfaces import Outcome
+from ariacluster_node.raft.core_interfaces import Outcome
 
 Done = Callable[[Outcome | None], None]
 

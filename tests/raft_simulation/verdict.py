@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from ariacluster_node.adapters.raft.voter_configuration import majority
+from ariacluster_node.raft.voter_configuration import majority
 
 from .process import Process
 

@@ -4,13 +4,17 @@ import re
 import shlex
 from collections.abc import Collection, Iterator
 
-from ariacluster.domain.commands import Refusal
-from ariacluster.domain.reconcile import (
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.messages import to_text
+from ariacluster.units import format_size, format_wait
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import Refusal
+from ariacluster_node.state.state_machine import Change
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteFiles,
     DeleteStaging,
-    Download,
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
@@ -20,10 +24,6 @@ from ariacluster.domain.reconcile import (
     StartTransfer,
     StopTransfer,
 )
-from ariacluster.domain.state_machine import Change
-from ariacluster.domain.task import Task, TaskState
-from ariacluster.messages import to_text
-from ariacluster.units import format_size, format_wait
 from tests.support.node_model import NodeModel
 
 SIZES = {"MB": 10**6, "GB": 10**9, "TB": 10**12}

@@ -9,7 +9,16 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.commands import (
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import Member, NodeLimits, NodeView, Progress, StatusReport
+from ariacluster.domain.origin_servers import origins_of
+from ariacluster.domain.settings import Strategy
+from ariacluster.domain.task import Priority, spec_hash
+from ariacluster.messages import to_text
+from ariacluster.units import format_wait
+from ariacluster_node.scheduler.decisions import candidates, decide
+from ariacluster_node.scheduler.placement import explain, origin_wait_reason
+from ariacluster_node.state.commands import (
     Cancel,
     Command,
     Complete,
@@ -34,18 +43,9 @@ from ariacluster.domain.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Member, NodeLimits, NodeView, Progress, StatusReport
-from ariacluster.domain.origin_servers import origins_of
-from ariacluster.domain.reconcile import DeleteStaging, ReportFailed
-from ariacluster.domain.scheduler import candidates, decide
-from ariacluster.domain.settings import Strategy
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import Priority, spec_hash
-from ariacluster.domain.wait_reasons import explain, origin_wait_reason
-from ariacluster.messages import to_text
-from ariacluster.protocol.serializers import event_message
-from ariacluster.units import format_wait
+from ariacluster_node.state.serializers import event_message
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.worker.reconcile import DeleteStaging, ReportFailed
 from tests.support.invariants import Witness
 from tests.support.node_model import NodeModel, result_of
 

@@ -4,7 +4,7 @@ from ariacluster.protocol.events import MAX_TOP, PERIOD, TOPICS
 from ariacluster.protocol.routes import MAX_BATCH, MAX_LIMIT, MAX_WATCHED, SORTS
 from ariacluster_node.api.events import HEARTBEAT, STALL_TIMEOUT_S
 from ariacluster_node.api.openapi import document
-from ariacluster_node.services.task_query import SNAPSHOT_S
+from ariacluster_node.tasks.query import SNAPSHOT_S
 
 HEAD = f"""\
 # REST API

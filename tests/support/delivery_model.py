@@ -3,12 +3,12 @@
 from itertools import count
 from typing import Any
 
-from ariacluster.domain import copy_placement
-from ariacluster.domain.commands import Assign, Command, Complete, FilesDeleted, Proposal, Register, Submit
-from ariacluster.domain.locations import holders_of
 from ariacluster.domain.member import Member
-from ariacluster.domain.state_machine import ClusterState
 from ariacluster.domain.task import FileEntry, Result, Task, TaskSpec, TaskState
+from ariacluster_node.files import copy_placement
+from ariacluster_node.state.commands import Assign, Command, Complete, FilesDeleted, Proposal, Register, Submit
+from ariacluster_node.state.locations import holders_of
+from ariacluster_node.state.state_machine import ClusterState
 from tests.support import full_scan
 
 LINK = ("http://origin/f",)

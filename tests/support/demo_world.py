@@ -29,7 +29,8 @@ from ariacluster.protocol.resources import (
     StatusResource,
     TaskResource,
 )
-from ariacluster.protocol.serializers import history_entry, week_minute
+from ariacluster.time_zones import week_minute
+from ariacluster_node.state.serializers import history_entry
 
 STARS = [
     "atlas",

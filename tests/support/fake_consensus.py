@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping
 
 import structlog
 
-from ariacluster.domain.commands import MAX_PROPOSAL_BYTES
 from ariacluster.domain.errors import (
     Conflict,
     InvalidInput,
@@ -15,7 +14,7 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     UnsupportedCommand,
 )
-from ariacluster_node.ports.consensus import ConsensusStatus, Follower, StateMachine
+from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, ConsensusStatus, Follower, StateMachine
 
 log = structlog.get_logger()
 

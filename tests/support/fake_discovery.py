@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from ariacluster.domain.cluster_choice import NodeInfo
+from ariacluster_node.system.node_info import NodeInfo
 
 
 class FakeMulticast:

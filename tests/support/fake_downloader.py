@@ -5,8 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
-from ariacluster.domain.reconcile import Download
-from ariacluster_node.ports.downloader import Aria2Limits, Aria2Totals, Detail, DetailFile, Job
+from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
 
 
 class FakeDownloader:

@@ -8,10 +8,8 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster.domain.partial import Partial, PartialFile
-from ariacluster.domain.reconcile import Receipt, StagingFolder
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
-from ariacluster_node.ports.storage import OpenRequest, PublishRequest
+from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 
 from ariacluster.domain.errors import NotFound
 from ariacluster.domain.task import FileEntry
-from ariacluster_node.ports.storage import FileToZip, PublishedFile
+from ariacluster_node.storage.interface import FileToZip, PublishedFile
 
 
 class FakeFile:

@@ -1,6 +1,6 @@
 """A machine whose state a test sets."""
 
-from ariacluster_node.ports.system import SystemStats
+from ariacluster_node.system.machine import SystemStats
 
 
 class FakeMachine:

@@ -9,7 +9,6 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from ariacluster.domain.credentials import redact_url
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -52,6 +51,7 @@ from ariacluster.protocol.resources import (
     StatusResource,
     TaskResource,
 )
+from ariacluster_node.system.credentials import redact_url
 
 from .resources import node, task
 from .serving import Api, Handler, answer, configured, merged, named

@@ -1,7 +1,7 @@
 """A node's data folder, in memory."""
 
-from ariacluster.domain.cluster_choice import Membership
-from ariacluster_node.ports.storage import PendingImport
+from ariacluster_node.cluster.node_state import PendingImport
+from ariacluster_node.system.node_info import Membership
 
 
 class FakeNodeState:

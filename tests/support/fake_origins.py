@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
-from ariacluster_node.ports.network import Probe
+from ariacluster_node.aria2.origin_probe import Probe
 
 
 class FakeOriginProbe:

@@ -5,13 +5,20 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from ariacluster.domain.cluster_choice import JoinRequest, Membership, NodeInfo
 from ariacluster.domain.errors import AriaClusterError, Forbidden, PayloadTooLarge, Unavailable
-from ariacluster.domain.partial import Partial, PartialFile
-from ariacluster.protocol.peers import MAX_REPORT, Overview, ReportFrame, decode_overview, decode_report, encode
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
-from ariacluster_node.ports.network import FileRange, PeerResponse
-from ariacluster_node.services.heartbeats import LeaderStream
+from ariacluster_node.cluster.peer_client import FileRange, PeerResponse
+from ariacluster_node.cluster.peer_messages import (
+    MAX_REPORT,
+    Overview,
+    ReportFrame,
+    decode_overview,
+    decode_report,
+    encode,
+)
+from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.worker.heartbeats import LeaderStream
 
 if TYPE_CHECKING:
     from .fake_site import SiteNode

@@ -4,45 +4,45 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from ariacluster.domain.cluster_choice import Membership
-from ariacluster.domain.commands import COMMAND_VERSION, Command, Register, Submit
 from ariacluster.domain.member import Member, StatusReport
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.api.http import Services
-from ariacluster_node.lifecycle import background_tasks
-from ariacluster_node.services.bootstrap import Bootstrap
-from ariacluster_node.services.bulk import Bulk
-from ariacluster_node.services.cluster_clock import ClusterClock
-from ariacluster_node.services.cluster_status import Overview
-from ariacluster_node.services.copy_scheduler import CopyScheduler
-from ariacluster_node.services.copy_transfers import FileSender
-from ariacluster_node.services.credential_encryption import CredentialStore, DecryptingOriginProbe
-from ariacluster_node.services.discovered_nodes import DiscoveredNodes
-from ariacluster_node.services.event_hub import EventHub
-from ariacluster_node.services.files import TaskFiles
-from ariacluster_node.services.forwarding import Forwarder
-from ariacluster_node.services.handoff import HandoffSource, HandoffTarget
-from ariacluster_node.services.heartbeats import Heartbeats
-from ariacluster_node.services.history_query import HistoryService
-from ariacluster_node.services.leader import TaskScheduler, VoterManager
-from ariacluster_node.services.membership import LocalNode
-from ariacluster_node.services.merge_and_recovery import ClusterMerge
-from ariacluster_node.services.node_actions import NodeActions
-from ariacluster_node.services.node_liveness import NodeStatusTable
-from ariacluster_node.services.notifications import Notifications
-from ariacluster_node.services.origin_checks import BackgroundChecks
-from ariacluster_node.services.replica import Replica
-from ariacluster_node.services.settings_updates import SettingsService
-from ariacluster_node.services.share_links import ShareLinks
-from ariacluster_node.services.submit import Submissions
-from ariacluster_node.services.task_actions import TaskActions
-from ariacluster_node.services.task_index import TaskIndex
-from ariacluster_node.services.task_query import TaskQuery
-from ariacluster_node.services.uploads import Documents
-from ariacluster_node.services.usage_meter import UsageMeter
-from ariacluster_node.services.worker import Worker
+from ariacluster_node.cluster.bootstrap import Bootstrap
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.voter_changes import VoterManager
+from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.hub import EventHub
+from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.files.copy_scheduler import CopyScheduler
+from ariacluster_node.files.copy_transfers import FileSender
+from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.node_info import Membership
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.bulk_actions import Bulk
+from ariacluster_node.tasks.forwarding import Forwarder
+from ariacluster_node.tasks.query import TaskIndex, TaskQuery
+from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.usage_meter import UsageMeter
+from ariacluster_node.worker.worker import Worker
 from tests.support.fake_notification_sender import FakeNotificationSender
 
 from .fake_cipher import FakeCipher

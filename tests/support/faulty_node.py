@@ -14,21 +14,24 @@ from typing import Any, get_args
 
 import msgspec
 
-from ariacluster.domain import copy_placement, reconcile, scheduler, task_validation
+from ariacluster.domain import task_validation
 from ariacluster.domain.task import name_of
-from ariacluster_node import lifecycle, main, node
-from ariacluster_node.adapters.aria2 import completion_check
-from ariacluster_node.adapters.aria2.downloader import Aria2Downloader
-from ariacluster_node.adapters.storage.publisher import Publisher
-from ariacluster_node.adapters.storage.staging import LocalDownloadStorage
-from ariacluster_node.services import copy_transfers, handoff, worker_completion
-from ariacluster_node.services.replica import Replica
-from ariacluster_node.services.worker_actions import ActionRunner
+from ariacluster_node import main, node
+from ariacluster_node.aria2 import completion_check
+from ariacluster_node.aria2.downloader import Aria2Downloader
+from ariacluster_node.files import copy_placement, copy_transfers
+from ariacluster_node.scheduler import decisions
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.publisher import Publisher
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system import lifecycle
+from ariacluster_node.worker import completion, handoff, reconcile
+from ariacluster_node.worker.actions import ActionRunner
 
 ACTIONS: dict[str, Any] = {kind.__name__: kind for kind in get_args(reconcile.Action)}
 
 STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
-    "schedule": (scheduler, "choose", lambda task, *_: task.id),
+    "schedule": (decisions, "choose", lambda task, *_: task.id),
     "validate": (task_validation, "check_row", lambda task_id, _: task_id),
     "plan": (reconcile, "_follow", lambda task, *_: task.id),
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
@@ -121,7 +124,7 @@ def _add_bugs() -> None:
     _patch(Replica, "apply", _remember_names)
     _patch(reconcile, "plan", _plan_named_action)
     _patch(ActionRunner, "__init__", _break_actions)
-    _patch(worker_completion, "attempt_completed", _unencodable_report)
+    _patch(completion, "attempt_completed", _unencodable_report)
     for step, place in STEPS.items():
         _break_step(step, *place)
     for name, kind in SERVICES.items():

@@ -6,9 +6,9 @@ from collections import Counter
 from sortedcontainers import SortedDict
 
 from ariacluster.domain.duplicates import identities
-from ariacluster.domain.queue import Requirements, queue_key, requirements_of
-from ariacluster.domain.state_machine import DROP_BATCH, MAX_REMEMBERED_PROPOSALS, ClusterState
 from ariacluster.domain.task import ASSIGNED, MAX_FAILURES, Task, TaskSpec, TaskState
+from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
+from ariacluster_node.state.state_machine import DROP_BATCH, MAX_REMEMBERED_PROPOSALS, ClusterState
 
 DAY_MS = 24 * 60 * 60 * 1000
 

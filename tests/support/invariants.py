@@ -9,8 +9,23 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain import retry
-from ariacluster.domain.commands import (
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.origin_servers import Origin
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import (
+    ASSIGNED,
+    FINAL,
+    NO_DATA,
+    TRANSITIONS,
+    FailureKind,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+)
+from ariacluster.messages import message
+from ariacluster_node.state import retry
+from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
@@ -47,24 +62,9 @@ from ariacluster.domain.commands import (
     UpdateSettings,
     Withdraw,
 )
-from ariacluster.domain.credentials import with_links
-from ariacluster.domain.failure_commands import MAX_HOLD_MS
-from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.origin_servers import Origin
-from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.state_machine import ApplyResult, Change, ClusterState
-from ariacluster.domain.task import (
-    ASSIGNED,
-    FINAL,
-    NO_DATA,
-    TRANSITIONS,
-    FailureKind,
-    Task,
-    TaskSpec,
-    TaskState,
-    spec_hash,
-)
-from ariacluster.messages import message
+from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.state_machine import ApplyResult, Change, ClusterState
+from ariacluster_node.system.credentials import with_links
 from tests.support.full_scan import DAY_MS, check, derived, fetched, servers
 
 __all__ = ["Witness", "check", "derived", "servers"]

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import msgspec
 
-from ariacluster_node.adapters.raft.transport.connection import Hello
-from ariacluster_node.adapters.raft.transport.noise import Cipher, Handshake
+from ariacluster_node.raft.transport.connection import Hello
+from ariacluster_node.raft.transport.noise import Cipher, Handshake
 from tests.support.raft_wire import SECRET, Deaf, Lan, Node, framed
 
 

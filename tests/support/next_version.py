@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain import commands, state_machine
-from ariacluster.domain.state import StateStore
+from ariacluster_node.state import commands, state_machine
+from ariacluster_node.state.store import StateStore
 
 
 class Shout(msgspec.Struct, frozen=True, tag="shout"):
@@ -47,7 +47,7 @@ from ariacluster_node.api.http import (  # noqa: E402
     Services,
     json_response,
 )
-from ariacluster_node.services.replica import Replica  # noqa: E402
+from ariacluster_node.state.replica import Replica  # noqa: E402
 
 
 class Order(msgspec.Struct):

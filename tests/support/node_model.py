@@ -4,29 +4,28 @@ A plan must not remove a folder that aria2 uses, publish an attempt that had alr
 cluster state locates here.
 """
 
-from ariacluster.domain import aria2_errors
-from ariacluster.domain.commands import Command, Complete, CompleteEarlier, Fail, HandoffDone, Start
-from ariacluster.domain.reconcile import (
+from ariacluster.domain.task import FINAL, FileEntry, Result, Task, TaskState
+from ariacluster.messages import message
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state import retry
+from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, HandoffDone, Start
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteStaging,
-    Download,
     PublishFiles,
-    Receipt,
     RemoveDownload,
     ReportCompleted,
     ReportFailed,
     ReportStarted,
     ReportTransferred,
-    StagingFolder,
     StartTransfer,
     StopTransfer,
     Transfer,
     plan,
 )
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import FINAL, FileEntry, Result, Task, TaskState
-from ariacluster.messages import message
 
 
 class NodeModel:
@@ -104,7 +103,7 @@ class NodeModel:
                 return CompleteEarlier(task.id, receipt.attempt, self.id, receipt.result)
             case ReportFailed(task, download):
                 code, text = download.error_code, download.error_message
-                meaning = aria2_errors.cause(code, text)
+                meaning = retry.cause(code, text)
                 sentence = message("failure.aria2_said", error=meaning.message, text=text) if text else meaning.message
                 return Fail(task.id, task.attempt, meaning.kind, code, sentence, jitter)
         return None

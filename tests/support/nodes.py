@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 import psutil
 
-from ariacluster.domain import voter_selection
+from ariacluster_node.cluster import voter_selection
 from tests.support import ports, processes
 
 PROGRAM = Path(sys.executable).with_name("ariacluster-node")

@@ -6,7 +6,11 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.commands import (
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Document, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.state import log_codec
+from ariacluster_node.state.commands import (
     Assign,
     Command,
     Complete,
@@ -24,13 +28,8 @@ from ariacluster.domain.commands import (
     Start,
     Submit,
 )
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Member
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.domain.task import Document, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, spec_hash
-from ariacluster.protocol import log_codec
-from ariacluster_node.adapters.secret_cipher import SivCipher
-from ariacluster_node.services.credential_encryption import CredentialStore
+from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.state_machine import ClusterState
 
 SIGNS = (
     *"aZ09-._~%:@[]!$&'()*+,;=/?#\\\"<>^`{|}",

@@ -7,7 +7,7 @@ of zeros or stale data, and any subset of unsynced names. A kill alone loses no 
 import random
 from pathlib import Path
 
-from ariacluster_node.adapters.raft.store.disk import Data, Disk
+from ariacluster_node.raft.store.disk import Data, Disk
 
 BLOCK: int = 512
 """The size of an atomic write, in bytes."""

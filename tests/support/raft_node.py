@@ -27,8 +27,9 @@ import pysyncobj.pickle
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.adapters.raft import PySyncObjConsensus, thread
-from ariacluster_node.adapters.raft.core import Core
+from ariacluster_node.raft import thread
+from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.raft.core import Core
 
 ROWS = 256
 """Rows in one chunk of a snapshot."""

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from ariacluster_node.adapters.raft.transport.connection import Stream, StreamHandler
-from ariacluster_node.adapters.raft.transport.connection_pool import PeerConnections
-from ariacluster_node.adapters.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
+from ariacluster_node.raft.transport.connection import Stream, StreamHandler
+from ariacluster_node.raft.transport.connection_pool import PeerConnections
+from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 
 SECRET = b"the key of the cluster: 32 bytes"
 PORT = 8001

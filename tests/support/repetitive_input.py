@@ -20,7 +20,13 @@ from typing import Any, NamedTuple
 ROOT = Path(__file__).parents[2]
 PACKAGES = (ROOT / "ariacluster", ROOT / "node" / "ariacluster_node", ROOT / "ui" / "ariacluster_ui")
 
-SHARED = ("ariacluster.domain", "ariacluster.protocol", "ariacluster.units", "ariacluster.messages")
+PARSERS = (
+    *(f"ariacluster.{name}" for name in ("domain", "protocol", "units", "messages", "time_zones")),
+    *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "system.credentials", "system.peer_addresses")),
+    *(f"ariacluster_node.{name}" for name in ("aria2.document_file", "aria2.http_validators", "cluster.peer_messages")),
+)
+"""The modules whose functions can be called with any text, because they have no side effects."""
+
 LINKS = ("http://a/", "http://a/b.zip", "(http://a/b)", "http://a/?b=c", "magnet:?xt=", "www.a.b", "filename=")
 
 ANCHORED = {"match", "fullmatch"}
@@ -184,10 +190,10 @@ def repetitions(pattern: re.Pattern[Any]) -> list[Repetition]:
 
 
 def scanners() -> dict[str, Callable[[str], object]]:
-    """Return the public functions of the shared modules that need only a text or bytes, by full name."""
+    """Return the public functions of `PARSERS` that need only a text or bytes, by full name."""
     found: dict[str, Callable[[str], object]] = {}
     for name in sources():
-        if name.startswith(SHARED):
+        if name.startswith(PARSERS):
             for function in vars(importlib.import_module(name)).values():
                 if isinstance(function, FunctionType) and function.__module__ == name and function.__name__[0] != "_":
                     parameters = inspect.signature(function).parameters.values()

@@ -11,13 +11,12 @@ from pathlib import Path
 
 import msgspec
 
-from ariacluster.domain import snapshot
-from ariacluster.domain.commands import Command, Proposal
-from ariacluster.domain.state_machine import ApplyResult, ClusterState
-from ariacluster.domain.state_merge import export_commands
 from ariacluster.domain.task import name_of
-from ariacluster.protocol import log_codec
-from ariacluster.protocol.serializers import history_entry, task_resource
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.commands import Command, Proposal
+from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.serializers import history_entry, task_resource
+from ariacluster_node.state.state_machine import ApplyResult, ClusterState
 
 RESTART_EVERY = 400
 """Log entries."""

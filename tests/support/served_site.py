@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator
 
 from aiohttp import web
 
-from ariacluster.domain.commands import Register
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.api import connection_limits
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
+from ariacluster_node.api import limits
 from ariacluster_node.api.app import Handler, make_app
 from ariacluster_node.api.http import error_response
+from ariacluster_node.state.commands import Register
 
 from .fake_site import FakeSite, SiteNode, until
 
@@ -47,7 +47,7 @@ class ServedApi:
         app.middlewares.insert(0, self._intercept)
         listener = socket.create_server(("127.0.0.1", self.port))
         self.port = listener.getsockname()[1]
-        await self._server.enter_async_context(connection_limits.running_server(app, listener))
+        await self._server.enter_async_context(limits.running_server(app, listener))
         self._server.push_async_callback(_stop_accepting, listener)
 
     async def stop(self) -> None:

@@ -1,9 +1,8 @@
 """Single-item wrappers for the `…_all` methods of the ports. They raise returned errors."""
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.reconcile import Receipt
-from ariacluster_node.ports.downloader import Downloader, Job
-from ariacluster_node.ports.storage import DownloadStorage, PublishRequest
+from ariacluster_node.aria2.interface import Downloader, Job
+from ariacluster_node.storage.interface import DownloadStorage, PublishRequest, Receipt
 
 
 async def add(downloader: Downloader, job: Job) -> None:

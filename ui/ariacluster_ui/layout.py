@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.settings import SlowMode
 from ariacluster.domain.speed_limit import is_slow
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster.protocol.serializers import week_minute
+from ariacluster.time_zones import week_minute
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.push import Tab, to_javascript
 from ariacluster_ui.store import Store

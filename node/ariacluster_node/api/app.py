@@ -11,11 +11,11 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllow
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_node.api import cluster, health, history, nodes, openapi, peers, quotas, settings, tasks
+from ariacluster_node.api import cluster, health, history, limits, nodes, openapi, peers, settings, tasks
 from ariacluster_node.api.http import MAX_BODY, SERVICES, STALE_READ, Services, error_response
 from ariacluster_node.api.security import RequestGuard
-from ariacluster_node.services import replica
-from ariacluster_node.services.concurrency import thread_slot
+from ariacluster_node.state import replica
+from ariacluster_node.system.concurrency import thread_slot
 
 log = structlog.get_logger()
 
@@ -29,18 +29,18 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         check(request)
-        thread_slot.set(partial(request.app[quotas.THREADS].slot_for, request.remote))
+        thread_slot.set(partial(request.app[limits.THREADS].slot_for, request.remote))
         try:
-            return await quotas.send_counted(request, await handler(request))
+            return await limits.send_counted(request, await handler(request))
         finally:
-            quotas.release_body(request)
+            limits.release_body(request)
 
     app = web.Application(
         middlewares=[client_middleware, error_middleware, guard_middleware, catch_up_middleware],
         client_max_size=MAX_BODY,
     )
     app[SERVICES] = services
-    quotas.add_to(app)
+    limits.add_to(app)
     app.on_response_prepare.append(_add_headers)
     for module in (tasks, nodes, settings, cluster, history, openapi, health, peers):
         app.add_routes(module.routes)

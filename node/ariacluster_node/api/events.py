@@ -11,11 +11,11 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, 
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
-from ariacluster_node.api import quotas
-from ariacluster_node.api.connection_limits import messages
+from ariacluster_node.api import limits
 from ariacluster_node.api.http import check_query, int_param, read_services, split_commas
+from ariacluster_node.api.limits import messages
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
-from ariacluster_node.services.event_hub import EventHub, Subscription
+from ariacluster_node.events.hub import EventHub, Subscription
 
 routes = Routes()
 
@@ -80,7 +80,7 @@ async def events(request: web.Request) -> web.StreamResponse:
     socket = web.WebSocketResponse(
         heartbeat=HEARTBEAT, max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
     )
-    with quotas.stream_of(request):
+    with limits.stream_of(request):
         async with request.app[HUB].subscribe(topics, since=since, watch=watch, top=top) as subscription:
             if socket.can_prepare(request):
                 return await _serve_socket(request, socket, subscription)

@@ -21,8 +21,8 @@ from ariacluster.protocol.browser_headers import (
     relayed_request_headers,
 )
 from ariacluster.protocol.problems import error_of_peer
-from ariacluster.protocol.serializers import to_datetime
-from ariacluster_node.api import quotas
+from ariacluster.time_zones import to_datetime
+from ariacluster_node.api import limits
 from ariacluster_node.api.http import (
     SERVICES,
     bool_param,
@@ -36,9 +36,9 @@ from ariacluster_node.api.http import (
 )
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import FRESH, READS, TASK_ID, WRITES, Message, Parameter, Routes
-from ariacluster_node.ports.network import PeerResponse
-from ariacluster_node.services.files import FileContent, TaskFiles, archive_name
-from ariacluster_node.services.share_links import ShareLinks
+from ariacluster_node.cluster.peer_client import PeerResponse
+from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
 
 log = structlog.get_logger()
 
@@ -87,7 +87,7 @@ async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
     task = services.tasks.find(request.match_info["id"])
-    with quotas.relay_of(request):
+    with limits.relay_of(request):
         return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
 
 
@@ -242,7 +242,7 @@ async def _relay(request: web.Request, node: str, path: str, name: str, *, inlin
     """Send the bytes of another node as the file `name`, or raise its error."""
     query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
     path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
-    with quotas.relay_of(request):
+    with limits.relay_of(request):
         async with request.app[FILES].request_file(node, request.method, path, headers) as answer:
             if answer.status >= 400 and answer.status != 416:
                 raise await _read_error(answer)

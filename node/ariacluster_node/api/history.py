@@ -5,9 +5,9 @@ from aiohttp import web
 from ariacluster.domain.history import Kind
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.response_budget import fitting
 from ariacluster_node.api.http import check_query, int_param, read_response, read_services, split_commas
 from ariacluster_node.api.route_declarations import COMMA_LIST, FRESH, LIMIT, READS, TEXT, Parameter, Routes, integer
+from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()
 

@@ -19,24 +19,24 @@ from ariacluster.domain.errors import (
 )
 from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.peer_addresses import PeerAddresses
 from ariacluster.protocol.problems import CONTENT_TYPE, problem_of
-from ariacluster_node.api import quotas
-from ariacluster_node.services.bulk import Bulk
-from ariacluster_node.services.cluster_status import Overview
-from ariacluster_node.services.forwarding import Forwarder
-from ariacluster_node.services.heartbeats import Heartbeats
-from ariacluster_node.services.history_query import HistoryService
-from ariacluster_node.services.membership import LocalNode
-from ariacluster_node.services.merge_and_recovery import ClusterMerge
-from ariacluster_node.services.node_actions import NodeActions
-from ariacluster_node.services.notifications import Notifications
-from ariacluster_node.services.replica import Replica
-from ariacluster_node.services.settings_updates import SettingsService
-from ariacluster_node.services.submit import Submissions
-from ariacluster_node.services.task_actions import TaskActions
-from ariacluster_node.services.task_query import TaskQuery
-from ariacluster_node.services.usage_meter import UsageMeter
+from ariacluster_node.api import limits
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.bulk_actions import Bulk
+from ariacluster_node.tasks.forwarding import Forwarder
+from ariacluster_node.tasks.query import TaskQuery
+from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.usage_meter import UsageMeter
 
 T = TypeVar("T")
 
@@ -178,13 +178,13 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 async def parse_batch(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY) -> AsyncIterator[T]:
     """Parse the body like `parse_body` once the client has a free slot for batches. Hold the slot while the block runs."""
     body = await _read_json(request, max_bytes)
-    async with request.app[quotas.BATCHES].slot_for(request.remote):
+    async with request.app[limits.BATCHES].slot_for(request.remote):
         began = time.thread_time()
         try:
             value = _decode(body, body_type)
         finally:
             # Decoding can't pause. Leave time for other work even if the client uses all its slots for that.
-            await asyncio.sleep(quotas.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
+            await asyncio.sleep(limits.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
         yield value
 
 
@@ -227,7 +227,7 @@ async def read_body(request: web.Request, max_bytes: int) -> bytes:
         async with asyncio.timeout(BODY_TIMEOUT_S):
             async for data in request.content.iter_any():
                 body += data
-                quotas.take_body(request, len(data))
+                limits.take_body(request, len(data))
                 if len(body) > max_bytes:
                     raise too_large
     except TimeoutError:

@@ -7,14 +7,14 @@ from collections import Counter
 
 from aiohttp import web
 
-from ariacluster.domain.state_machine import ApplyResult
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.http import SERVICES, check_query
 from ariacluster_node.api.route_declarations import Routes
-from ariacluster_node.services.concurrency import until_next
-from ariacluster_node.services.event_hub import EventHub
-from ariacluster_node.services.replica import Replica
+from ariacluster_node.events.hub import EventHub
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.concurrency import until_next
 
 SAMPLE_INTERVAL_S = 1.0
 """Interval at which the delay of the event loop is measured."""

@@ -10,7 +10,6 @@ from ariacluster.protocol.requests import (
     NodePatch,
 )
 from ariacluster.protocol.resources import NodeResource
-from ariacluster.protocol.response_budget import fitting
 from ariacluster_node.api.http import (
     bool_param,
     check_query,
@@ -36,6 +35,7 @@ from ariacluster_node.api.route_declarations import (
     Routes,
     integer,
 )
+from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()
 

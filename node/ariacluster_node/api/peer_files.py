@@ -6,14 +6,14 @@ from aiohttp import web
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.protocol import partials as protocol
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.http import json_response, read_body
 from ariacluster_node.api.peers import require_member
-from ariacluster_node.ports.network import FileRange
-from ariacluster_node.services.copy_transfers import FileSender
-from ariacluster_node.services.handoff import HandoffSource
-from ariacluster_node.services.uploads import Documents
+from ariacluster_node.cluster import peer_messages
+from ariacluster_node.cluster.peer_client import FileRange
+from ariacluster_node.files.copy_transfers import FileSender
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.handoff import HandoffSource
 
 document_routes = web.RouteTableDef()
 partial_routes = web.RouteTableDef()
@@ -61,7 +61,7 @@ async def send_document(request: web.Request) -> web.Response:
 async def describe_partial(request: web.Request) -> web.Response:
     require_member(request)
     partial = await request.app[HANDOFF].describe_partial(request.match_info["id"], _parse_int(request, "attempt"))
-    return web.Response(body=protocol.encode(partial), content_type="application/msgpack")
+    return web.Response(body=peer_messages.encode(partial), content_type="application/msgpack")
 
 
 @partial_routes.get(paths.PEER_PARTIAL_DATA)
@@ -77,7 +77,7 @@ async def read_partial(request: web.Request) -> web.StreamResponse:
             _parse_int(request, "length"),
         )
         response = web.StreamResponse(
-            headers={paths.BLOCK_DIGEST: await asyncio.to_thread(protocol.block_digest, data)}
+            headers={paths.BLOCK_DIGEST: await asyncio.to_thread(peer_messages.block_digest, data)}
         )
         response.content_type = "application/octet-stream"
         response.content_length = len(data)

@@ -10,14 +10,14 @@ import msgspec
 import structlog
 from aiohttp import WSMsgType, web
 
-from ariacluster.domain.cluster_choice import JoinRequest, NodeInfo
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.peers import MAX_REPORT, STREAM_REFUSED, decode_report, encode, peer_token
-from ariacluster_node.api.connection_limits import messages
 from ariacluster_node.api.http import SERVICES, error_response, json_response, parse_body
-from ariacluster_node.services.concurrency import race
-from ariacluster_node.services.heartbeats import LeaderStream
+from ariacluster_node.api.limits import messages
+from ariacluster_node.cluster.peer_messages import MAX_REPORT, STREAM_REFUSED, decode_report, encode, peer_token
+from ariacluster_node.system.concurrency import race
+from ariacluster_node.system.node_info import JoinRequest, NodeInfo
+from ariacluster_node.worker.heartbeats import LeaderStream
 
 log = structlog.get_logger()
 

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 from ariacluster.domain.task import TaskState
 from ariacluster_node.api.http import Services
 from ariacluster_node.api.metrics import Counters, Histogram
-from ariacluster_node.services.event_hub import EventHub
+from ariacluster_node.events.hub import EventHub
 
 
 def render(accept: str, services: Services, counters: Counters, hub: EventHub) -> tuple[bytes, str]:

@@ -20,7 +20,7 @@ from ariacluster.protocol.requests import (
     TaskFilter,
     TaskPatch,
 )
-from ariacluster_node.api import quotas
+from ariacluster_node.api import limits
 from ariacluster_node.api.http import (
     MAX_BODY,
     SERVICES,
@@ -246,7 +246,7 @@ async def live(request: web.Request) -> web.Response:
     """If another member forwards the request, skip the read barrier: that member has just passed it."""
     relayed = is_from_member(request)
     services = request.app[SERVICES] if relayed else await read_services(request)
-    with quotas.relay_of(request):
+    with limits.relay_of(request):
         return read_response(services, await services.forwarder.fetch_live(request.match_info["id"], relayed=relayed))
 
 

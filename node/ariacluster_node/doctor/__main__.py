@@ -17,9 +17,9 @@ from ariacluster.cli.output import Output
 from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.render import Icon, indent_wrapped
 from ariacluster.cli.safe_text import plain
-from ariacluster_node import config, logs
 from ariacluster_node.doctor.checks import Doctor
 from ariacluster_node.doctor.finding import Finding, has_problem
+from ariacluster_node.system import config, logs
 
 ICONS = {
     "ok": Icon("✓", "green"),

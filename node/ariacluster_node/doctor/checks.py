@@ -12,13 +12,13 @@ import msgspec
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
 from ariacluster.domain.member import host_port
-from ariacluster_node import config, listening_sockets
-from ariacluster_node.config import ENVIRONMENT, NOT_SETTINGS, Settings
 from ariacluster_node.doctor import local, multicast, nodes
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
 from ariacluster_node.doctor.local import DataFolder, Folder
 from ariacluster_node.doctor.multicast import MulticastResult
 from ariacluster_node.doctor.nodes import MemberFields, NodeApi, NodeResponse, ProbeResult
+from ariacluster_node.system import config, listening_sockets
+from ariacluster_node.system.config import ENVIRONMENT, NOT_SETTINGS, Settings
 
 T = TypeVar("T")
 

@@ -12,13 +12,13 @@ from typing import NamedTuple
 import msgspec
 from zeroconf import BadTypeInNameException, DNSAddress, DNSIncoming, DNSService, DNSText, ServiceInfo
 
-from ariacluster.domain.cluster_choice import NodeInfo
 from ariacluster.domain.member import host_port
-from ariacluster_node.adapters.mdns import network_interfaces
-from ariacluster_node.adapters.mdns.discovery import query_all_nodes
-from ariacluster_node.adapters.mdns.network_interfaces import Interface
-from ariacluster_node.adapters.mdns.service_info import SERVICE, from_txt
+from ariacluster_node.cluster.mdns import network_interfaces
+from ariacluster_node.cluster.mdns.discovery import query_all_nodes
+from ariacluster_node.cluster.mdns.network_interfaces import Interface
+from ariacluster_node.cluster.mdns.service_info import SERVICE, from_txt
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
+from ariacluster_node.system.node_info import NodeInfo
 
 PORT = 5353
 GROUP = {4: "224.0.0.251", 6: "ff02::fb"}

@@ -14,12 +14,12 @@ import aiohttp
 import msgspec
 
 from ariacluster import __version__
-from ariacluster.domain.cluster_choice import Membership, NodeInfo
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.protocol import routes
 from ariacluster.protocol.resources import NamedId
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
+from ariacluster_node.system.node_info import Membership, NodeInfo
 
 T = TypeVar("T")
 

@@ -3,11 +3,11 @@
 import time
 from collections.abc import Callable
 
-from ariacluster.domain.commands import Proposal, Register, Submit
 from ariacluster.domain.member import Member, NodeView, StatusReport
-from ariacluster.domain.scheduler import MAX_COMMANDS, decide
-from ariacluster.domain.state_machine import ClusterState
 from ariacluster.domain.task import Priority, TaskSpec
+from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
+from ariacluster_node.state.commands import Proposal, Register, Submit
+from ariacluster_node.state.state_machine import ClusterState
 
 from .lines import Line, quantile
 

@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable
 
-from ariacluster_node.adapters.aria2.binary import locate
+from ariacluster_node.aria2.binary import locate
 from tests.lab.host import Host
 from tests.lab.lab import Lab
 from tests.lab.origin import LanOrigin

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import aiohttp
 
-from ariacluster_node.adapters.aria2.binary import locate
+from ariacluster_node.aria2.binary import locate
 from tests.support import nginx, nodes, processes
 
 from .lines import Line

@@ -17,12 +17,12 @@ from unittest import mock
 import msgspec
 import structlog
 
-from ariacluster.domain import snapshot
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.state_machine import ClusterState
-from ariacluster.protocol import log_codec
-from ariacluster_node.adapters.raft import PySyncObjConsensus, thread
-from ariacluster_node.adapters.raft.store.disk import Data, Disk, File
+from ariacluster_node.raft import thread
+from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.raft.store.disk import Data, Disk, File
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.state_machine import ClusterState
 from tests.bench.raft.load import Load, measured, task
 from tests.bench.raft.pipe import Answer, NodeEnd, Question
 

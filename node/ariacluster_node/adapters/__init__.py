@@ -1,1 +1,0 @@
-"""One module or package per external system. Adapters implement ports and never import each other."""

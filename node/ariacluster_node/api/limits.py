@@ -1,0 +1,336 @@
+"""Limit what one client can take: connections, memory, streams and threads.
+
+Clients that send no request or do not read their response are dropped.
+"""
+
+import asyncio
+import contextlib
+import resource
+import socket
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractContextManager
+
+from aiohttp import StreamReader, WSMessage, web
+
+from ariacluster.domain.errors import Overloaded
+from ariacluster.messages import message
+from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
+
+MAX_STREAMS = 64
+"""Event streams and RPC WebSockets of one client. A web app needs one for all its users."""
+
+MAX_BODY_BYTES = 64 * 1024 * 1024
+"""Request and response bodies of one client that are in memory. The largest body has half of that."""
+
+MAX_ALL_BODY_BYTES = 4 * MAX_BODY_BYTES
+
+SMALL_RESPONSE_BYTES = 128 * 1024
+"""Smaller responses are not counted: the limit of connections is enough for them."""
+
+MAX_RELAYS = 160
+"""Requests of one client that wait for another node. A web app needs them for all its users."""
+
+MAX_ALL_RELAYS = 256
+"""The other node counts them as ours, and we must keep some of our 300 connections for heartbeats and copies."""
+
+MAX_CONCURRENT_BATCHES = 3
+"""Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
+
+MAX_THREADS = 1
+"""Threads that parse for one client; further work waits. All disk access needs the same few threads."""
+
+STREAMS: web.AppKey[Quota] = web.AppKey("streams", Quota)
+BODIES: web.AppKey[Quota] = web.AppKey("bodies", Quota)
+RELAYS: web.AppKey[Quota] = web.AppKey("relays", Quota)
+BATCHES: web.AppKey[ConcurrencyLimit] = web.AppKey("batches", ConcurrencyLimit)
+THREADS: web.AppKey[ConcurrencyLimit] = web.AppKey("threads", ConcurrencyLimit)
+
+_BODY_BYTES = web.RequestKey("body_bytes", int)
+
+
+def add_to(app: web.Application) -> None:
+    app[STREAMS] = Quota(MAX_STREAMS)
+    app[BODIES] = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
+    app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
+    app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
+    app[THREADS] = ConcurrencyLimit(MAX_THREADS)
+
+
+def stream_of(request: web.Request) -> AbstractContextManager[None]:
+    """Count a stream while the block runs. Raises `Overloaded`."""
+    return request.app[STREAMS].holding(request.remote, message("request.many_streams", n=MAX_STREAMS))
+
+
+def relay_of(request: web.Request) -> AbstractContextManager[None]:
+    """Count a request that may be passed on to another node while the block runs. Raises `Overloaded`."""
+    return request.app[RELAYS].holding(request.remote, "request.many_requests")
+
+
+def take_body(request: web.Request, length: int) -> None:
+    """Count received bytes until `release_body`. Raises `Overloaded`."""
+    request[_BODY_BYTES] = request.get(_BODY_BYTES, 0) + length
+    if not request.app[BODIES].take(request.remote, length):
+        raise Overloaded("request.overloaded")
+
+
+async def send_counted(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    """Send a large response now, so that it counts until the client has read it. Raises `Overloaded`, but never for a request
+    that has changed something."""
+    if not response.prepared and (length := response.content_length or 0) > SMALL_RESPONSE_BYTES:
+        is_refused = not request.app[BODIES].take(request.remote, length) and request.method == "GET"
+        try:
+            if is_refused:
+                raise Overloaded("request.overloaded")
+            await send_now(request, response)
+        finally:
+            request.app[BODIES].release(request.remote, length)
+    return response
+
+
+async def send_now(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    """Send a response before its handler returns, and wait until the client has read it."""
+    await response.prepare(request)
+    await response.write_eof()
+    if isinstance(response, web.Response):
+        response.body = None  # aiohttp keeps the last response of an idle connection
+    return response
+
+
+def release_body(request: web.Request) -> None:
+    """Call this when the request has been handled."""
+    if length := request.pop(_BODY_BYTES, 0):
+        request.app[BODIES].release(request.remote, length)
+
+
+MAX_CONNECTIONS = 1_500
+"""Limit of open connections. Files and the node's other sockets need file descriptors, too."""
+
+MAX_PER_CLIENT = 300
+"""Limit for one client. Browsers open about six."""
+
+MAX_IDLE = 256
+"""Limit of connections without a request yet; above it, the client with most loses one. A request takes milliseconds."""
+
+REQUEST_TIMEOUT_S = 10.0
+"""Time limit for the headers of the first request."""
+
+WRITE_TIMEOUT_S = 30.0
+"""Time after which a client that reads nothing of its response is disconnected."""
+
+KEEPALIVE_S = 60.0
+"""Time for which an idle connection stays open for another request."""
+
+UNUSED_S = 5.0
+"""Time after which an idle connection may be closed for a new one of its client. Until then, a request may be on its way."""
+
+SWEEP_INTERVAL_S = 2.0
+"""Interval at which the time limits are checked."""
+
+SMALL_INPUT_BYTES = 64 * 1024
+"""A connection that holds no more than this is never closed for the memory that others take."""
+
+FRAMING_BYTES = 64
+"""Allowance for input that no handler sees, such as line ends, frame headers and pings: per message, and per sweep."""
+
+BACKLOG = 512
+
+
+class Connection(asyncio.Protocol):
+    """Forward everything to aiohttp's protocol, and record what `ConnectionLimiter` needs."""
+
+    def __init__(self, limiter: "ConnectionLimiter", handler: web.RequestHandler) -> None:
+        self._limiter = limiter
+        self._handler = handler
+        self._transport: asyncio.Transport | None = None
+        self.opened_at = self.used_at = self._stuck_since = asyncio.get_running_loop().time()
+        self._buffered = 0
+        self.address = ""
+        self.requests = 0
+        """Requests in progress."""
+        self.held = 0
+        """Received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages. Bodies
+        are counted by `quotas.take_body`."""
+        self._body: StreamReader | None = None
+        self._body_bytes = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        self.address = (transport.get_extra_info("peername") or ("",))[0]
+        self._handler.connection_made(transport)
+        self._limiter.opened(self._handler, self)
+
+    def data_received(self, data: bytes) -> None:
+        self._handler.data_received(data)
+        self.count(len(data))
+
+    def count(self, length: int) -> None:
+        """Add to the bytes that are held; negative once they are handled."""
+        body_bytes = self._body.total_bytes if self._body else 0
+        length, self._body_bytes = length - (body_bytes - self._body_bytes), body_bytes
+        self._limiter.hold(self._handler, length)
+
+    @contextlib.contextmanager
+    def serving(self, request: web.BaseRequest) -> Iterator[None]:
+        """Count a request while the block runs."""
+        self.requests += 1
+        self._body, self._body_bytes = request.content if request.body_exists else None, 0
+        self.count(0)
+        try:
+            yield
+        finally:
+            self.requests -= 1
+            self.used_at = asyncio.get_running_loop().time()
+            headers = sum(len(name) + len(value) + len(": \r\n") for name, value in request.raw_headers)
+            self.count(-len(request.raw_path) - headers - FRAMING_BYTES)
+
+    def eof_received(self) -> None:
+        self._handler.eof_received()
+
+    def pause_writing(self) -> None:
+        self._handler.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._handler.resume_writing()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._limiter.closed(self._handler)
+        self._handler.connection_lost(exc)
+
+    def is_stuck(self, now: float) -> bool:
+        """Return whether the client has read nothing of its response for `WRITE_TIMEOUT_S` seconds."""
+        size = self._transport.get_write_buffer_size() if self._transport else 0
+        if not size or size != self._buffered:
+            self._buffered, self._stuck_since = size, now
+        return now - self._stuck_since > WRITE_TIMEOUT_S
+
+    def abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+
+class ConnectionLimiter:
+    """Create the connections of `server`, and close some when there are too many."""
+
+    def __init__(self, server: web.Server) -> None:
+        self._server = server
+        self._next_handler = server.request_handler
+        server.request_handler = self._handle
+        self._max_connections = min(MAX_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+        self._connections: dict[web.RequestHandler, Connection] = {}
+        self._silent: dict[web.RequestHandler, Connection] = {}  # no request yet
+        self._quota = Quota(MAX_PER_CLIENT)
+        self._held = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
+
+    def __call__(self) -> Connection:
+        return Connection(self, self._server())
+
+    @property
+    def connections(self) -> int:
+        return len(self._connections)
+
+    def opened(self, handler: web.RequestHandler, connection: Connection) -> None:
+        self._connections[handler] = self._silent[handler] = connection
+        if not self._quota.take(connection.address):
+            unused = self._idle(connection.opened_at - UNUSED_S)
+            self._abort(next((other for other, address in unused if address == connection.address), handler))
+        if len(self._silent) > MAX_IDLE:
+            self._abort(oldest_of_greediest({other: known.address for other, known in self._silent.items()}))
+        if len(self._connections) > self._max_connections:
+            addresses = {other: known.address for other, known in self._connections.items()}
+            self._abort(oldest_of_greediest(dict(self._idle(connection.opened_at)) or addresses))
+
+    def _idle(self, since: float) -> Iterator[tuple[web.RequestHandler, str]]:
+        """Yield the connections whose last request had ended by then, with their addresses, the oldest first."""
+        for handler, connection in self._connections.items():
+            if not connection.requests and handler not in self._silent and connection.used_at <= since:
+                yield handler, connection.address
+
+    def hold(self, handler: web.RequestHandler, length: int) -> None:
+        """Add to the bytes that a connection holds, and close it if its client has too many."""
+        if (connection := self._connections.get(handler)) is not None:
+            length = max(length, -connection.held)
+            connection.held += length
+            if not self._held.take(connection.address, length) and length > 0 and connection.held > SMALL_INPUT_BYTES:
+                self._abort(handler)
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        connection = self._connections.get(request.protocol)
+        self._silent.pop(request.protocol, None)
+        if connection is None:  # closed while its request was parsed
+            return await self._next_handler(request)
+        with connection.serving(request):
+            return await self._next_handler(request)
+
+    def closed(self, handler: web.RequestHandler) -> None:
+        self._silent.pop(handler, None)
+        if (connection := self._connections.pop(handler, None)) is not None:
+            self._quota.release(connection.address)
+            self._held.release(connection.address, connection.held)
+
+    async def sweep(self) -> None:
+        """Close connections that exceed a time limit, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_INTERVAL_S)
+            now = asyncio.get_running_loop().time()
+            for handler in self._connections:
+                self.hold(handler, -FRAMING_BYTES)
+            late = [
+                handler
+                for handler, connection in self._silent.items()
+                if now - connection.opened_at > REQUEST_TIMEOUT_S
+            ]
+            for handler in [
+                *late,
+                *(handler for handler, connection in self._connections.items() if connection.is_stuck(now)),
+            ]:
+                self._abort(handler)
+
+    def _abort(self, handler: web.RequestHandler) -> None:
+        if (connection := self._connections.get(handler)) is not None:
+            self.closed(handler)
+            connection.abort()
+
+
+async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
+    """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
+    connection = request.transport and request.transport.get_protocol()
+    async for received in socket:
+        data = received.data.encode() if isinstance(received.data, str) else received.data
+        length = len(data) if isinstance(data, bytes) else 0
+        del data
+        yield received
+        del received  # or an idle socket would keep its memory
+        if isinstance(connection, Connection):
+            connection.count(-length - FRAMING_BYTES)
+
+
+@contextlib.asynccontextmanager
+async def running_server(application: web.Application, *listeners: socket.socket) -> AsyncIterator[ConnectionLimiter]:
+    """Serve the application on the sockets `listeners` while the block runs.
+
+    At the end, event streams are closed, and requests in progress have two seconds to finish.
+    """
+    runner = web.AppRunner(
+        application,
+        access_log=None,
+        handler_cancellation=True,
+        shutdown_timeout=2.0,
+        keepalive_timeout=KEEPALIVE_S,
+        auto_decompress=False,  # protects against decompression bombs
+    )
+    await runner.setup()
+    try:
+        assert runner.server is not None
+        limiter = ConnectionLimiter(runner.server)
+        loop = asyncio.get_running_loop()
+        servers = [await loop.create_server(limiter, sock=listener, backlog=BACKLOG) for listener in listeners]
+        sweeper = asyncio.create_task(limiter.sweep())
+        try:
+            yield limiter
+        finally:
+            sweeper.cancel()
+            for server in servers:
+                server.close()
+    finally:
+        await runner.cleanup()

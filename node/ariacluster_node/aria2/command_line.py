@@ -1,0 +1,91 @@
+"""aria2c's command line, and the limits that can change while it runs."""
+
+import os
+from pathlib import Path
+
+import msgspec
+
+from ariacluster_node.aria2.download_options import CONNECTIONS, SPLIT
+from ariacluster_node.aria2.interface import Aria2Limits
+
+CA_BUNDLE = "ca-bundle.pem"
+"""In the data folder: aria2 reads one file of certificates, which replaces the usual ones."""
+
+BT_PORTS = "6881-6999"
+"""The usual BitTorrent ports. aria2 picks a free one for its first torrent, so several nodes can share a machine."""
+
+
+class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
+    """Node settings that concern aria2.
+
+    `listen_port`: for BitTorrent, TCP and UDP; None picks one of `BT_PORTS`. `dht` enables the public DHT, `lpd` peer
+    discovery on the LAN.
+    """
+
+    slots: int = 5
+    dht: bool = True
+    lpd: bool = True
+    listen_port: int | None = None
+    proxy: str = ""
+    ca_file: Path | None = None
+    check_certificate: bool = True
+
+
+def command_line(limits: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: int) -> list[str]:
+    """Return aria2c's arguments. The secret is in `secret_file`, because every user can read a command line."""
+    bt_ports = limits.listen_port or BT_PORTS
+    return [
+        f"--conf-path={secret_file}",  # also keeps the user's own aria2.conf out
+        "--no-netrc=true",  # tasks must not use the logins of the node's owner
+        "--quiet=true",
+        "--log=-",  # see `response_log`
+        "--log-level=info",
+        "--content-disposition-default-utf8=true",
+        f"--dir={data}",  # never used: every job has its own folder
+        # RPC
+        "--enable-rpc=true",
+        "--rpc-listen-all=false",
+        f"--rpc-listen-port={rpc_port}",
+        "--rpc-max-request-size=64M",  # a large .torrent travels in one request
+        "--rpc-save-upload-metadata=false",  # it would be saved among the downloaded files
+        f"--stop-with-process={os.getpid()}",  # aria2 exits within two seconds if the node is killed
+        f"--max-concurrent-downloads={limits.slots}",
+        "--max-download-result=10000",  # results must stay listed until the worker has seen them
+        # Resume only with a control file. `continue` would trust the length of any existing file and append to it.
+        "--continue=false",
+        "--allow-overwrite=true",
+        "--auto-file-renaming=true",  # only for two files of one name in one Metalink document
+        "--auto-save-interval=1",
+        "--file-allocation=none",  # size is progress, and nothing is written twice
+        "--ftp-reuse-connection=false",  # a wrong password would work after another task's right one
+        f"--check-certificate={_format_bool(limits.check_certificate)}",
+        *([f"--ca-certificate={data / CA_BUNDLE}"] if limits.ca_file else []),
+        # speed
+        f"--max-connection-per-server={CONNECTIONS}",
+        f"--split={SPLIT}",
+        "--min-split-size=1M",
+        # torrents and Metalinks
+        "--follow-torrent=false",  # `linked_documents` does it: aria2 computes a wrong info hash for hybrids (version 1 and 2)
+        "--bt-save-metadata=true",
+        "--pause-metadata=true",  # until padding is deselected, see `linked_documents`
+        "--follow-metalink=mem",
+        "--seed-time=0",
+        f"--enable-dht={_format_bool(limits.dht)}",
+        f"--dht-file-path={data / 'dht.dat'}",
+        f"--dht-listen-port={bt_ports}",
+        f"--listen-port={bt_ports}",
+        f"--bt-enable-lpd={_format_bool(limits.lpd)}",
+    ]
+
+
+def _format_bool(value: bool) -> str:
+    return "true" if value else "false"
+
+
+def global_options(limits: Aria2Limits) -> dict[str, str]:
+    """Return the options for `aria2.changeGlobalOption`. aria2 rejects fewer than 1 download and negative limits."""
+    return {
+        "max-concurrent-downloads": str(max(1, limits.slots)),
+        "max-overall-download-limit": str(max(0, limits.download_limit)),
+        "max-overall-upload-limit": str(max(0, limits.upload_limit)),
+    }

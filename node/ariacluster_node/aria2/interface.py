@@ -1,0 +1,157 @@
+"""The interface of the downloader, and the values that it takes and returns."""
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.protocol.resources import LivePeer
+from ariacluster_node.aria2.document_file import DocumentFile
+
+
+class Download(msgspec.Struct, frozen=True, kw_only=True):
+    """A download as aria2 reports it, merged with the ones that follow it (`followedBy`). Sizes in bytes, speeds in
+    bytes per second.
+
+    `status` is aria2's: active, waiting, paused, complete, error, removed. `seeding`: it is complete and active only to
+    upload. `name`: file name that the server gave it, if it is one file and another name than aria2 chose.
+    `validator`: of the server's response, see `http_validators`. `retry_after`: delay in ms that the server asked for.
+    """
+
+    gid: str
+    status: str
+    total: int = 0
+    completed: int = 0
+    speed: int = 0
+    upload_speed: int = 0
+    connections: int = 0
+    error_code: int = 0
+    error_message: str = ""
+    seeding: bool = False
+    name: str = ""
+    validator: str = ""
+    retry_after: int = 0
+
+
+class Job(msgspec.Struct, frozen=True, kw_only=True):
+    """A download for aria2. `folder` exists and belongs to this job alone. `options`: validated aria2 options. `connections`:
+    limit per origin, 0 for the limit in the options. `document`: the torrent or Metalink to download instead of `urls`.
+    `source`: the task whose files to copy from other nodes instead. `is_retry`: an earlier attempt has failed."""
+
+    gid: str
+    urls: tuple[str, ...]
+    folder: Path
+    document: DocumentFile | None = None
+    out: str | None = None
+    options: Mapping[str, str] = {}
+    headers: tuple[str, ...] = ()
+    checksum: str | None = None
+    connections: int = 0
+    source: str = ""
+    is_retry: bool = False
+    local_servers: tuple[str, ...] = ()
+    """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
+    in_order: bool = False
+    """Avoid gaps: other nodes can copy a running download only up to the first one."""
+
+
+class Aria2Limits(msgspec.Struct, frozen=True, kw_only=True):
+    """Limits over all downloads. `slots`: downloads at the same time. The others in bytes per second, 0 for no limit."""
+
+    slots: int
+    download_limit: int = 0
+    upload_limit: int = 0
+
+
+class Aria2Totals(msgspec.Struct, frozen=True, kw_only=True):
+    """Bytes per second over all downloads."""
+
+    download_speed: int = 0
+    upload_speed: int = 0
+
+
+class DetailFile(msgspec.Struct, frozen=True):
+    """A file of a download: its path relative to the folder of the job, bytes in all and so far, and whether it is wanted.
+    `offset`: bytes before it in the pieces. `number`: as in `select-file`."""
+
+    path: str
+    length: int
+    completed: int
+    selected: bool
+    offset: int = 0
+    number: int = 1
+
+
+class Detail(msgspec.Struct, frozen=True, kw_only=True):
+    """Details of a running download. `pieces`: aria2's bitfield in hex, the first piece in the highest bit; empty if unknown.
+    `servers`: URI or `address:port` of every source, with its speed (bytes/s). `uploaded` in bytes."""
+
+    piece_length: int = 0
+    piece_count: int = 0
+    pieces: str = ""
+    files: tuple[DetailFile, ...] = ()
+    servers: tuple[tuple[str, int], ...] = ()
+    peers: tuple[LivePeer, ...] = ()
+    trackers: tuple[str, ...] = ()
+    seeders: int = 0
+    upload_speed: int = 0
+    uploaded: int = 0
+
+
+class Downloader(Protocol):
+    """The aria2c of this node, restarted when it crashes. A restarted aria2c has no downloads: the worker adds them again.
+
+    Methods raise `Unavailable` while aria2c is down.
+    """
+
+    @property
+    def version(self) -> str:
+        """aria2's version, digits and dots; empty before `start`."""
+
+    @property
+    def exit_count(self) -> int:
+        """Number of unexpected exits since `start`, for any reason."""
+
+    @property
+    def crash_count(self) -> int:
+        """Number of crashes and hangs since `start`. Being killed by another program does not count."""
+
+    async def start(self) -> None:
+        """Start aria2c. `StartFailed` if there is none, it is too old, or it does not come up."""
+
+    async def stop(self) -> None:
+        """Stop aria2c. Partial files and control files stay. Idempotent."""
+
+    async def add_all(self, jobs: Sequence[Job]) -> list[AriaClusterError | None]:
+        """Start or resume downloads. An old result with the same GID is removed first.
+
+        Returns for each job None if it was added, `InvalidInput` with aria2's message if aria2 refused it, or `Unavailable`.
+        """
+
+    async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
+        """Stop and forget downloads, and the ones that they started. Files stay. Unknown GID: no-op.
+
+        Returns None or `Unavailable` for each.
+        """
+
+    async def reorder(self, gids: Sequence[str]) -> None:
+        """Move waiting downloads to the end of the queue, in this order. Those that have started meanwhile continue."""
+
+    async def poll(self) -> dict[str, Download]:
+        """Return all downloads by GID. A download that aria2 started for another one (a torrent behind a magnet link) is
+        part of that one."""
+
+    async def detail(self, gid: str) -> Detail | None:
+        """Return the details of a download, None if it is not running."""
+
+    async def set_limits(self, limits: Aria2Limits) -> None:
+        """Set the limits, for later restarts, too. Running downloads continue. If this raises `Unavailable`, the limits apply
+        from the next restart."""
+
+    def totals(self) -> Aria2Totals:
+        """Return the speeds at the last `poll`."""
+
+    def on_change(self, callback: Callable[[], None]) -> None:
+        """Call `callback` soon after a download started, ended or failed, and after a restart of aria2c."""

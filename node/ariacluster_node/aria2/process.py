@@ -1,0 +1,313 @@
+"""Start and stop one aria2c; kill an orphaned one."""
+
+import asyncio
+import contextlib
+import os
+import secrets
+import socket
+from pathlib import Path
+
+import certifi
+import msgspec
+import psutil
+import structlog
+
+from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster_node.aria2.binary import Program
+from ariacluster_node.aria2.command_line import CA_BUNDLE, Aria2Flags, command_line
+from ariacluster_node.aria2.response_log import PIPE_BYTES, ResponseLog, open_pipe
+from ariacluster_node.aria2.rpc import Refused, Rpc
+from ariacluster_node.system.child_environment import child_environment
+
+log = structlog.get_logger()
+
+GRACE_S = 5.0
+"""Time for aria2c to save its control files before it is killed."""
+
+_CLOCK_STEP_S = 2.0
+"""Tolerance for a process's start time, which depends on the wall clock."""
+
+
+class _ProcessId(msgspec.Struct, frozen=True):
+    """Identity of a process, which differs from that of a later one with the same pid."""
+
+    pid: int
+    name: str
+    started: float
+
+    @classmethod
+    def of(cls, process: psutil.Process) -> "_ProcessId":
+        return cls(process.pid, process.name(), process.create_time())
+
+    def find(self) -> psutil.Process | None:
+        """Return the process if it still runs and is not a zombie."""
+        try:
+            process = psutil.Process(self.pid)
+            now = _ProcessId.of(process)
+            if process.status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
+                return None
+        except psutil.Error:
+            return None
+        return process if now.name == self.name and abs(now.started - self.started) < _CLOCK_STEP_S else None
+
+
+class _PidFile(msgspec.Struct, frozen=True):
+    aria2: _ProcessId
+    node: _ProcessId
+
+
+def write_pid_file(data: Path, pid: int) -> None:
+    """Record in the data folder that `pid` is this node's aria2c. Blocking."""
+    try:
+        record = _PidFile(_ProcessId.of(psutil.Process(pid)), _ProcessId.of(psutil.Process()))
+    except psutil.Error:  # it has exited already, which the caller reports
+        return
+    path = _path(data)
+    fresh = path.with_suffix(".new")
+    fresh.write_bytes(msgspec.json.encode(record))
+    fresh.replace(path)
+
+
+def stop_orphan(data: Path) -> None:
+    """Stop the recorded aria2c if its node no longer runs. Blocks for up to 10 s."""
+    try:
+        record = msgspec.json.decode(_path(data).read_bytes(), type=_PidFile)
+    except (OSError, msgspec.MsgspecError):
+        return
+    aria2 = record.aria2.find()
+    if aria2 is None or record.node.find() is not None:
+        return
+    log.warning("orphaned aria2 stopped", pid=aria2.pid)
+    try:
+        aria2.terminate()
+        try:
+            aria2.wait(GRACE_S)
+        except psutil.TimeoutExpired:
+            aria2.kill()
+            aria2.wait(GRACE_S)
+    except psutil.NoSuchProcess:
+        return
+    except psutil.Error as error:
+        log.warning("orphaned aria2 not stopped", pid=aria2.pid, error=type(error).__name__)
+
+
+def _path(data: Path) -> Path:
+    return data / "aria2c.pid"
+
+
+_START_TIMEOUT_S = 15.0
+"""It answers after 0.05 s on an idle machine."""
+
+_CONNECT_RETRY_S = 0.02
+_TERM_S = 5.0
+"""After SIGTERM it saves its control files and is gone in a second."""
+
+_LOG_PAUSE_S = 0.05
+"""aria2 writes a dozen lines per file. Waking up for each costs more than parsing them."""
+
+MAX_MEMORY_BYTES = 2 * 1024**3
+"""Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
+pieces. Above the limit it crashes, and the node finds the download that is to blame."""
+
+_TRIES = 5
+"""Another program may take a free port before aria2c binds it."""
+
+
+class Aria2Process:
+    """A running aria2c that has accepted our secret."""
+
+    def __init__(
+        self, process: asyncio.subprocess.Process, rpc: Rpc, version: str, log_pipe: int | None = None
+    ) -> None:
+        """`log_pipe`: the read end of its log, which is closed with the process."""
+        self.process = process
+        self.rpc = rpc
+        self.version = version
+        self.responses = ResponseLog()
+        self._log_pipe = log_pipe
+        rpc.before_answer = self._read_log  # so that `responses` is as new as the answer
+        self._watch_log()
+
+    @classmethod
+    async def start(cls, program: Program, data: Path, limits: Aria2Flags) -> "Aria2Process":
+        """Start aria2c on free ports. `data`: absolute path of the data folder. Raises `StartFailed`."""
+        await asyncio.to_thread(stop_orphan, data)
+        failure = ""
+        for _ in range(_TRIES):
+            try:
+                return await _start_once(program, data, limits)
+            except Unavailable as error:
+                failure = error.detail
+                log.info("aria2 did not start", reason=failure)
+        raise StartFailed(f"{program.path} does not start: {failure}")
+
+    async def end(self, *, gently: bool = True) -> None:
+        """Ask aria2c to save and exit. Kill it if that takes too long, or if not `gently`. Idempotent."""
+        await _terminate(self.process, gently=gently)
+        self._close_log()
+        await self.rpc.close()
+
+    def _watch_log(self) -> None:
+        if self._log_pipe is not None:
+            asyncio.get_running_loop().add_reader(self._log_pipe, self._on_log_written, self._log_pipe)
+
+    def _on_log_written(self, pipe: int) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(pipe)
+        loop.call_later(_LOG_PAUSE_S, self._watch_log)
+        self._read_log()
+
+    def _read_log(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            if self._log_pipe is not None and (data := os.read(self._log_pipe, PIPE_BYTES)):
+                self.responses.feed(data)
+            else:
+                self._close_log()
+
+    def _close_log(self) -> None:
+        if self._log_pipe is not None:
+            asyncio.get_running_loop().remove_reader(self._log_pipe)
+            os.close(self._log_pipe)
+            self._log_pipe = None
+
+
+def _limit_memory(pid: int) -> None:
+    """Apply `MAX_MEMORY_BYTES` where the system allows it (Linux). A lower limit stays."""
+    if hasattr(psutil, "RLIMIT_DATA"):
+        with contextlib.suppress(psutil.Error, OSError):
+            process = psutil.Process(pid)
+            soft, hard = process.rlimit(psutil.RLIMIT_DATA)
+            if not 0 <= soft <= MAX_MEMORY_BYTES:
+                process.rlimit(psutil.RLIMIT_DATA, (MAX_MEMORY_BYTES, hard))
+
+
+async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2Process:
+    """Raise `Unavailable` if aria2c exits or does not respond, or if another program has its port."""
+    secret = secrets.token_hex(16)
+    secret_file, error_file = data / "aria2c.secret.conf", data / "aria2c.err"
+    rpc_port = _free_port()
+    flags = command_line(limits, data=data, secret_file=secret_file, rpc_port=rpc_port)
+    process: asyncio.subprocess.Process | None = None
+    log_pipe, log_end = open_pipe()
+    try:
+        try:
+            proxy = f"all-proxy={limits.proxy}\n" if limits.proxy else ""
+            await asyncio.to_thread(_write_private, secret_file, f"rpc-secret={secret}\n{proxy}")
+            if limits.ca_file:
+                await asyncio.to_thread(_write_ca_bundle, data / CA_BUNDLE, limits.ca_file)
+            errors = await asyncio.to_thread(_open_private, error_file)
+        except OSError as error:
+            raise _unwritable(data, error) from None
+        try:
+            process = await asyncio.create_subprocess_exec(
+                program.path,
+                *program.flags,
+                *flags,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=log_end,
+                stderr=errors,
+                env=child_environment(),
+                process_group=0,  # Ctrl-C goes to the node only, which stops aria2c last
+            )
+        except OSError as error:
+            raise StartFailed(f"{program.path} cannot be executed ({error.strerror}).") from None
+        finally:
+            os.close(errors)
+        try:
+            await asyncio.to_thread(_limit_memory, process.pid)
+            await asyncio.to_thread(write_pid_file, data, process.pid)
+        except OSError as error:
+            raise _unwritable(data, error) from None
+        rpc = await _wait_for_rpc(process, rpc_port, secret, error_file)
+        try:
+            version = str((await rpc.call("aria2.getVersion"))["version"])
+        except BaseException:
+            await rpc.close()
+            raise
+        log.info("aria2 started", pid=process.pid, version=version, path=str(program.path))
+        return Aria2Process(process, rpc, version, log_pipe)
+    except BaseException:
+        if process is not None:
+            await _terminate(process, gently=False)
+        os.close(log_pipe)
+        raise
+    finally:
+        os.close(log_end)
+        # Not in a thread: if the node is stopped while this waits, the new aria2c would be lost and keep running.
+        with contextlib.suppress(OSError):
+            secret_file.unlink()
+
+
+def _unwritable(data: Path, error: OSError) -> StartFailed:
+    return StartFailed(f"The node cannot write to its data folder {data}: {error.strerror}.")
+
+
+async def _wait_for_rpc(process: asyncio.subprocess.Process, port: int, secret: str, error_file: Path) -> Rpc:
+    """Try to connect until aria2c responds or exits."""
+    opening = asyncio.create_task(_connect(port, secret))
+    exited = asyncio.create_task(process.wait())
+    try:
+        # aria2 keeps running if it can bind only [::1]. The program on 127.0.0.1 may then never respond.
+        await asyncio.wait({opening, exited}, timeout=_START_TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+        if opening.done():
+            return opening.result()
+        if exited.done():
+            first_line = await asyncio.to_thread(_first_line, error_file)
+            raise Unavailable(first_line or f"it ended at once with code {process.returncode} (is its port taken?).")
+        raise Unavailable(f"it did not answer within {_START_TIMEOUT_S:.0f} s.")
+    finally:
+        opening.cancel()
+        exited.cancel()
+        await asyncio.gather(opening, exited, return_exceptions=True)
+
+
+async def _connect(port: int, secret: str) -> Rpc:
+    while True:
+        try:
+            return await Rpc.open(port, secret)
+        except Refused:
+            raise Unavailable(f"another program answers on its port {port}.") from None
+        except Unavailable:
+            await asyncio.sleep(_CONNECT_RETRY_S)
+
+
+async def _terminate(process: asyncio.subprocess.Process, *, gently: bool) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        if gently and process.returncode is None:
+            process.terminate()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), _TERM_S)
+        if process.returncode is None:
+            process.kill()
+    await process.wait()
+
+
+def _free_port() -> int:
+    """Return a loopback port that is free now. It is not reserved."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
+def _write_private(path: Path, text: str) -> None:
+    with os.fdopen(_open_private(path), "w") as file:
+        file.write(text)
+
+
+def _write_ca_bundle(path: Path, extra: Path) -> None:
+    path.write_bytes(Path(certifi.where()).read_bytes() + b"\n" + extra.read_bytes())
+
+
+def _open_private(path: Path) -> int:
+    """Open a new file that only this user can read. Replaces anything at that path."""
+    path.unlink(missing_ok=True)
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+
+
+def _first_line(path: Path) -> str:
+    """Return aria2c's error message, without the program name and the help text."""
+    try:
+        lines = path.read_text(errors="replace").splitlines()
+    except OSError:
+        return ""
+    return lines[0].strip()[:200] if lines else ""

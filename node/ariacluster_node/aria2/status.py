@@ -1,0 +1,225 @@
+"""Parse the status of aria2's downloads."""
+
+import itertools
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+
+from ariacluster.protocol.resources import LivePeer
+from ariacluster_node.aria2.interface import Detail, DetailFile, Download, Job
+from ariacluster_node.aria2.rpc import Call, Refused, Rpc
+
+KEYS = [
+    "gid",
+    "status",
+    "totalLength",
+    "completedLength",
+    "downloadSpeed",
+    "uploadSpeed",
+    "connections",
+    "errorCode",
+    "errorMessage",
+    "followedBy",
+    "following",
+    "belongsTo",
+    "dir",
+    "seeder",
+    "infoHash",
+]
+"""Requested keys. By default, aria2 would also send every file of every torrent."""
+
+
+class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """One download as aria2 reports it. Numbers are strings, so decode it in lax mode."""
+
+    gid: str
+    status: str
+    total_length: int = 0
+    completed_length: int = 0
+    download_speed: int = 0
+    upload_speed: int = 0
+    connections: int = 0
+    error_code: int = 0
+    error_message: str = ""
+    followed_by: tuple[str, ...] = ()
+    following: str = ""
+    belongs_to: str = ""
+    dir: str = ""
+    seeder: bool = False
+    info_hash: str = ""
+
+    @property
+    def parent(self) -> str:
+        return self.following or self.belongs_to
+
+
+def entries(lists: Iterable[object]) -> list[Entry]:
+    """Decode the answers of tellActive, tellWaiting and tellStopped."""
+    return [entry for answer in lists for entry in msgspec.convert(answer, list[Entry], strict=False)]
+
+
+def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyType({})) -> dict[str, list[Entry]]:
+    """Group downloads by the GID of their root, even if the root is no longer listed.
+
+    `folders`: GIDs by folder, for uploaded Metalinks, whose downloads have no root.
+    """
+    by_gid = {entry.gid: entry for entry in listed}
+    grouped = defaultdict(list)
+    for entry in by_gid.values():
+        root, seen = entry.gid, {entry.gid}
+        while (above := by_gid.get(root)) is not None and above.parent and above.parent not in seen:
+            root = above.parent
+            seen.add(root)
+        grouped[folders.get(entry.dir, root)].append(entry)
+    return dict(grouped)
+
+
+def fold(root: str, family: Iterable[Entry]) -> Download:
+    """Combine a download and its children into one. Metadata is ignored once the content has started.
+
+    The result is complete when all are, and failed as soon as one has failed. A missing child counts as removed.
+    """
+    family = list(family)
+    listed = {entry.gid for entry in family}
+    missing = any(child not in listed for entry in family for child in entry.followed_by)
+    payload = [entry for entry in family if not entry.followed_by]
+    status = _worst(entry.status for entry in family)
+    if missing and status != "error":
+        status = "removed"
+    culprit = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
+    return Download(
+        gid=root,
+        status=status,
+        total=sum(entry.total_length for entry in payload),
+        completed=sum(entry.completed_length for entry in payload),
+        speed=sum(entry.download_speed for entry in payload),
+        upload_speed=sum(entry.upload_speed for entry in payload),
+        connections=sum(entry.connections for entry in payload),
+        error_code=culprit.error_code if culprit else 0,
+        error_message=culprit.error_message if culprit else "",
+        seeding=status == "active" and all(entry.seeder or entry.status == "complete" for entry in family),
+    )
+
+
+_WORST_FIRST = ("error", "removed", "active", "waiting", "paused")
+
+
+def _worst(statuses: Iterable[str]) -> str:
+    present = set(statuses)
+    return next((status for status in _WORST_FIRST if status in present), "complete")
+
+
+MAX_SERVERS = 100
+"""Only the fastest are reported; a torrent may have hundreds."""
+
+DETAIL_KEYS = [
+    "status",
+    "pieceLength",
+    "numPieces",
+    "bitfield",
+    "files",
+    "numSeeders",
+    "uploadSpeed",
+    "uploadLength",
+    "bittorrent",
+    "followedBy",
+]
+
+
+class _File(msgspec.Struct, rename="camel"):
+    path: str
+    length: int = 0
+    completed_length: int = 0
+    selected: str = "true"
+
+
+class _Torrent(msgspec.Struct, frozen=True, rename="camel"):
+    announce_list: list[list[str]] = []
+
+
+class _Status(msgspec.Struct, rename="camel"):
+    """Status as aria2 reports it, with numbers as strings."""
+
+    status: str
+    piece_length: int = 0
+    num_pieces: int = 0
+    bitfield: str = ""
+    files: list[_File] = []
+    num_seeders: int = 0
+    upload_speed: int = 0
+    upload_length: int = 0
+    bittorrent: _Torrent = _Torrent()
+    followed_by: list[str] = []
+
+
+async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
+    """Return the details of `gid` or of the download that followed it; None if it is not running."""
+    status, servers, peers = await rpc.multicall(
+        [Call("aria2.tellStatus", (gid, DETAIL_KEYS)), Call("aria2.getServers", (gid,)), Call("aria2.getPeers", (gid,))]
+    )
+    if isinstance(status, Refused):
+        return None
+    known = msgspec.convert(status, _Status, strict=False)
+    if known.status != "active":
+        return await detail_of(rpc, known.followed_by[0], job) if known.followed_by else None
+    padding = job.document.padding if job.document else frozenset()
+    connected = _peers(peers)
+    offsets = itertools.accumulate((file.length for file in known.files), initial=0)
+    return Detail(
+        piece_length=known.piece_length,
+        piece_count=known.num_pieces,
+        pieces=known.bitfield,
+        files=tuple(
+            _file(file, job.folder, offset, number)
+            for number, (file, offset) in enumerate(zip(known.files, offsets, strict=False), 1)
+            if number not in padding
+        ),
+        servers=tuple(
+            sorted(
+                _servers(servers) + [(f"{peer.address}:{peer.port}", peer.speed) for peer in connected],
+                key=lambda server: (-server[1], server[0]),
+            )[:MAX_SERVERS]
+        ),
+        peers=tuple(connected[:MAX_SERVERS]),
+        trackers=tuple(url for tier in known.bittorrent.announce_list for url in tier)[:MAX_SERVERS],
+        seeders=known.num_seeders,
+        upload_speed=known.upload_speed,
+        uploaded=known.upload_length,
+    )
+
+
+def _file(file: _File, folder: Path, offset: int, number: int) -> DetailFile:
+    path = Path(file.path)
+    name = str(path.relative_to(folder)) if path.is_relative_to(folder) else path.name
+    return DetailFile(name, file.length, file.completed_length, file.selected == "true", offset, number)
+
+
+def _servers(answer: Any) -> list[tuple[str, int]]:
+    """Return the servers. aria2 rejects the call for torrents, which have none."""
+    if isinstance(answer, Refused):
+        return []
+    return [(s["currentUri"], int(s["downloadSpeed"])) for file in answer for s in file["servers"]]
+
+
+def _peers(answer: Any) -> list[LivePeer]:
+    """Return the peers, the fastest first."""
+    if isinstance(answer, Refused):
+        return []
+    peers = [
+        LivePeer(
+            address=peer["ip"],
+            port=int(peer["port"]),
+            client=peer["peerId"],
+            speed=int(peer["downloadSpeed"]),
+            upload_speed=int(peer["uploadSpeed"]),
+            seeder=peer["seeder"] == "true",
+            choked=peer["amChoking"] == "true",
+            choking=peer["peerChoking"] == "true",
+        )
+        for peer in answer
+    ]
+    return sorted(peers, key=lambda peer: -peer.speed)

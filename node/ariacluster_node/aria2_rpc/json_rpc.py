@@ -1,0 +1,91 @@
+"""JSON-RPC 2.0 messages as aria2 reads and writes them."""
+
+import base64
+import binascii
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from ariacluster_node.api.http import MAX_VALUES, count_values
+from ariacluster_node.aria2_rpc.methods import Call
+from ariacluster_node.aria2_rpc.parameters import RpcError
+from ariacluster_node.aria2_rpc.response import Response, Syntax
+
+PARSE_ERROR = RpcError("Parse error.", -32700)
+TOO_LARGE = RpcError("The request has too many values. Split it.", -32700)
+INVALID_REQUEST = RpcError("Invalid Request.", -32600)
+INVALID_PARAMS = RpcError("Invalid params.", -32602)
+
+SYNTAX = Syntax(
+    encode=msgspec.json.encode,
+    array=(b"[", b"]"),
+    struct=(b"{", b"}"),
+    member=(b'"%s":', b""),
+    separator=b",",
+    fault=lambda error: {"code": error.code, "message": error.message},
+)
+
+
+async def answer(response: Response, text: bytes | str) -> int:
+    """Answer a request or a batch, whose calls run in order. Return the HTTP status."""
+    text = text.encode(errors="replace") if isinstance(text, str) else text
+    if (values := count_values(text)) > MAX_VALUES:
+        return _add_error(response, None, TOO_LARGE)
+    try:
+        response.hold_values(values)
+        request = msgspec.json.decode(text)
+        if not isinstance(request, dict | list):
+            is_number = isinstance(request, int | float) and not isinstance(request, bool)
+            return _add_error(response, None, PARSE_ERROR if is_number else INVALID_REQUEST)
+        batch = [request] if isinstance(request, dict) else [one for one in request if isinstance(one, dict)]
+        # The response repeats the ids, which can have any length.
+        response.reserve(len(batch), len(msgspec.json.encode([one.get("id") for one in batch])))
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return _add_error(response, None, PARSE_ERROR)
+    except RpcError as error:
+        return _add_error(response, None, error)
+    if isinstance(request, dict):
+        return await _answer_one(response, request)
+    response.body += b"["
+    for place, one in enumerate(batch):
+        response.body += b"," if place else b""
+        await _answer_one(response, one)
+    response.body += b"]"
+    return 200
+
+
+async def _answer_one(response: Response, request: dict[str, Any]) -> int:
+    request_id, method, parameters = request.get("id"), request.get("method"), request.get("params", [])
+    if "id" not in request or not isinstance(method, str):
+        return _add_error(response, request_id, INVALID_REQUEST)
+    if not isinstance(parameters, list):
+        return _add_error(response, request_id, INVALID_PARAMS)
+    head = b'{"id":%s,"jsonrpc":"2.0","result":' % msgspec.json.encode(request_id)
+    try:
+        await response.add_result(Call(method, parameters), (head, b"}"))
+    except RpcError as error:
+        return _add_error(response, request_id, error)
+    return 200
+
+
+def _add_error(response: Response, request_id: Any, error: RpcError) -> int:
+    response.body += msgspec.json.encode({"id": request_id, "jsonrpc": "2.0", "error": SYNTAX.fault(error)})
+    return error.http_status
+
+
+def notification(method: str, gid: str) -> str:
+    """Return the message for an event."""
+    return msgspec.json.encode({"jsonrpc": "2.0", "method": method, "params": [{"gid": gid}]}).decode()
+
+
+def request_of(query: Mapping[str, str]) -> bytes:
+    """Return the request in the query string of a GET: `method`, `id` and `params` (base64), or only `params` for a batch."""
+    try:
+        parameters = base64.b64decode(query.get("params", ""), validate=True)
+    except (binascii.Error, ValueError):
+        return b"{}"
+    if "method" not in query:
+        return parameters or b"{}"
+    request = {"method": query["method"]} | ({"id": query["id"]} if "id" in query else {})
+    return msgspec.json.encode(request)[:-1] + (b',"params":' + parameters if parameters else b"") + b"}"

@@ -1,0 +1,121 @@
+"""The three lists of an aria2 client: active, waiting in queue order, and stopped in order of completion."""
+
+from sortedcontainers import SortedList
+
+from ariacluster.domain.member import Progress
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.commands import SetQueuePosition
+from ariacluster_node.state.queue import move_in_queue
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.tasks.query import SortIndex
+
+MAX_STOPPED = 1_000
+"""Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""
+
+Key = tuple[int, int]
+
+
+def is_active(task: Task) -> bool:
+    """Return whether the task is active for aria2 clients. A task that moves to another node with its partial download stays
+    active."""
+    return task.state is TaskState.DOWNLOADING or (task.state is TaskState.QUEUED and task.data_node is not None)
+
+
+def is_waiting(task: Task) -> bool:
+    """Return whether the task is in aria2's waiting queue, which includes paused downloads."""
+    return task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.PAUSED) and not is_active(task)
+
+
+def is_stopped(task: Task) -> bool:
+    return task.state in FINAL
+
+
+class TaskLists:
+    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._waiting = SortIndex(replica, clock, lambda task: (task.queue_position, task.seq), is_waiting)
+        self._stopped = SortIndex(replica, clock, lambda task: (task.updated_at, task.seq), is_stopped)
+        replica.watch(self._waiting.follow)
+        replica.watch(self._stopped.follow)
+
+    def active(self) -> list[Task]:
+        """Return the running tasks in order of submission."""
+        table = self._replica.table
+        seqs = [*table.by_state[TaskState.DOWNLOADING], *table.by_state[TaskState.QUEUED]]
+        tasks = (table.tasks[table.order[seq]] for seq in sorted(seqs))
+        return [task for task in tasks if is_active(task)]
+
+    async def waiting(self, offset: int, count: int) -> list[Task]:
+        """Return `count` tasks of the queue from `offset`; see `page`."""
+        return self._tasks(page(await self._waiting.keys(), offset, count))
+
+    async def stopped(self, offset: int, count: int) -> list[Task]:
+        """Return `count` of the latest `MAX_STOPPED` tasks, the oldest first; see `page`."""
+        return self._tasks(page((await self._stopped.keys())[-MAX_STOPPED:], offset, count))
+
+    async def place_of(self, task: Task) -> tuple[int, int]:
+        """Return the place of the task in the queue, and the last place."""
+        queue = await self._waiting.keys()
+        return queue.bisect_left((task.queue_position, task.seq)), len(queue) - 1
+
+    async def move(self, task_id: str, place: int) -> int | None:
+        """Move a task to this place in the queue, or to the nearest one. Return its new place; None if it does not wait."""
+        queue = await self._waiting.keys()
+        task = self._replica.table.tasks.get(task_id)
+        if task is None or not is_waiting(task):
+            return None
+        place = max(0, min(place, len(queue) - 1))
+        old = queue.bisect_left((task.queue_position, task.seq))
+        if place != old:
+            table = self._replica.table
+            moved = move_in_queue(queue, old, place)
+            await self._replica.propose(
+                [SetQueuePosition(table.order[seq], position) for seq, position in moved.items()]
+            )
+        return place
+
+    def progress(self, task: Task) -> Progress | None:
+        """Return the latest progress that the task's node reported."""
+        return self._node_status.progress(task.node, task.id)
+
+    def counts(self) -> tuple[int, int, int]:
+        """Return the number of active, waiting and stopped tasks."""
+        table = self._replica.table
+        count = {state: len(seqs) for state, seqs in table.by_state.items()}
+        queued = (table.tasks[task_id] for task_id in table.by_state[TaskState.QUEUED].values())
+        moving = sum(map(is_active, queued))
+        waiting = count[TaskState.PENDING] + count[TaskState.PAUSED] + count[TaskState.QUEUED] - moving
+        return count[TaskState.DOWNLOADING] + moving, waiting, sum(count[state] for state in FINAL)
+
+    def speeds(self) -> tuple[int, int]:
+        """Return the download speed of the active tasks together, and the upload speed of all nodes."""
+        progress = map(self.progress, self.active())
+        reports = [view.report for view in self._node_status.views() if view.online and view.report]
+        return sum(one.speed for one in progress if one), sum(report.upload_speed for report in reports)
+
+    def aria2_version(self) -> str:
+        """Return the lowest version of aria2 in the cluster; empty if no node has reported one."""
+        versions = {
+            view.report.aria2_version for view in self._node_status.views() if view.report and view.report.aria2_version
+        }
+        return min(versions, key=_parts, default="")
+
+    def _tasks(self, keys: "list[Key]") -> list[Task]:
+        table = self._replica.table
+        return [table.tasks[table.order[seq]] for _, seq in keys]
+
+
+def _parts(version: str) -> list[int]:
+    return [int(part) for part in version.split(".") if part.isdigit()]
+
+
+def page(keys: "SortedList[Key] | list[Key]", offset: int, count: int) -> "list[Key]":
+    """Return `count` keys from `offset`. A negative offset counts from the end, -1 being the last one, and goes backwards
+    from there."""
+    if offset >= 0:
+        return list(keys[offset : offset + count])
+    end = len(keys) + offset + 1
+    return list(keys[max(0, end - count) : end])[::-1] if end > 0 else []

@@ -1,0 +1,457 @@
+"""The methods of aria2's RPC interface, with aria2's error messages."""
+
+import asyncio
+import base64
+import hashlib
+import re
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from ariacluster.domain import task_validation
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable, UnknownOutcome
+from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.torrent import add_web_seeds
+from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
+from ariacluster_node.api.http import Services
+from ariacluster_node.aria2_rpc import options as aria2_options
+from ariacluster_node.aria2_rpc import status
+from ariacluster_node.aria2_rpc.global_options import GlobalOptions
+from ariacluster_node.aria2_rpc.lists import MAX_STOPPED, TaskLists, is_active
+from ariacluster_node.aria2_rpc.live_details import Details
+from ariacluster_node.aria2_rpc.parameters import (
+    COUNT,
+    DOCUMENT,
+    FILE_NUMBER,
+    GID,
+    KEYS,
+    KEYWORD,
+    MORE_URIS,
+    NUMBER,
+    OPTIONS,
+    POSITION,
+    STRUCT,
+    URIS,
+    Parameter,
+    RpcError,
+    RpcUnavailable,
+    check_parameters,
+)
+from ariacluster_node.aria2_rpc.secret import Secret
+from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume
+from ariacluster_node.state.replica import MAX_IN_FLIGHT
+from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.credentials import redact_url
+
+VERSION = "1.37.0"
+"""Reported until a node has reported its aria2."""
+
+FEATURES = [
+    "Async DNS", "BitTorrent", "Firefox3 Cookie", "GZip", "HTTPS", "Message Digest", "Metalink", "XML-RPC", "SFTP",
+]  # fmt: skip
+
+NOTIFICATIONS = [
+    "aria2.onDownloadStart",
+    "aria2.onDownloadPause",
+    "aria2.onDownloadStop",
+    "aria2.onDownloadComplete",
+    "aria2.onDownloadError",
+    "aria2.onBtDownloadComplete",
+]
+
+TOKEN = "token:"
+MULTICALL = "system.multicall"
+READING = ("aria2.get", "aria2.tell", "system.")
+"""Name prefixes of methods that change nothing."""
+
+CHANGES_ALL = ("PauseAll", "pauseAll", "purgeDownloadResult")
+"""Name suffixes of methods that may change every task."""
+
+CHANGE_ALL_COST = 2_000
+"""Number of calls that such a method counts as, so that a request can have only a few."""
+
+MAX_KEYS, MAX_KEY_CHARS = 100, 32
+"""aria2 has fewer and shorter keys. Lists are cached by their keys."""
+
+
+class Method(NamedTuple):
+    """`sync`: the table must include all earlier writes."""
+
+    run: Callable[..., Awaitable[Any]]
+    parameters: tuple[Parameter, ...] = ()
+    sync: bool = True
+
+
+class Call(NamedTuple):
+    name: str
+    parameters: Sequence[Any]
+
+
+class Caller(NamedTuple):
+    """The sender of a request. `client`: see `quotas.client_of`. `received_at`: monotonic time in seconds. `may_change`:
+    whether methods that change something are allowed."""
+
+    client: str
+    received_at: float
+    may_change: bool
+
+
+class Aria2Methods:
+    """`secret`: sent by clients as `token:`; empty if anyone may call."""
+
+    def __init__(self, services: Services, lists: TaskLists, details: Details, *, secret: str = "") -> None:
+        self._services = services
+        self._replica = services.replica
+        self._lists = lists
+        self._details = details
+        self._global_options = GlobalOptions(services.replica)
+        self._secret = Secret(secret)
+        self.has_secret = bool(secret)
+        self.turn = asyncio.Lock()
+        """Long responses continue one at a time, so that other work doesn't wait for a turn of each."""
+        self._synced_at = float("-inf")
+        self.methods: dict[str, Method] = {
+            "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),
+            "aria2.addTorrent": Method(self._add_torrent, (DOCUMENT, MORE_URIS, OPTIONS, POSITION)),
+            "aria2.getPeers": Method(self._get_peers, (GID,)),
+            "aria2.addMetalink": Method(self._add_metalink, (DOCUMENT, OPTIONS, POSITION)),
+            "aria2.remove": Method(self._remove, (GID,)),
+            "aria2.pause": Method(self._pause, (GID,)),
+            "aria2.forcePause": Method(self._pause, (GID,)),
+            "aria2.pauseAll": Method(self._pause_all),
+            "aria2.forcePauseAll": Method(self._pause_all),
+            "aria2.unpause": Method(self._unpause, (GID,)),
+            "aria2.unpauseAll": Method(self._unpause_all),
+            "aria2.forceRemove": Method(self._remove, (GID,)),
+            "aria2.changePosition": Method(self._change_position, (GID, NUMBER, KEYWORD)),
+            "aria2.tellStatus": Method(self._tell_status, (GID, KEYS)),
+            "aria2.getUris": Method(self._get_uris, (GID,)),
+            "aria2.getFiles": Method(self._get_files, (GID,)),
+            "aria2.getServers": Method(self._get_servers, (GID,)),
+            "aria2.tellActive": Method(self._tell_active, (KEYS,)),
+            "aria2.tellWaiting": Method(self._tell_waiting, (NUMBER, COUNT, KEYS)),
+            "aria2.tellStopped": Method(self._tell_stopped, (NUMBER, COUNT, KEYS)),
+            "aria2.getOption": Method(self._get_option, (GID,)),
+            "aria2.changeUri": Method(self._change_uri, (GID, FILE_NUMBER, URIS, URIS, POSITION)),
+            "aria2.changeOption": Method(self._change_option, (GID, STRUCT)),
+            "aria2.getGlobalOption": Method(self._get_global_option),
+            "aria2.changeGlobalOption": Method(self._change_global_option, (STRUCT,)),
+            "aria2.purgeDownloadResult": Method(self._purge),
+            "aria2.removeDownloadResult": Method(self._remove_result, (GID,)),
+            "aria2.getVersion": Method(self._get_version, sync=False),
+            "aria2.getSessionInfo": Method(self._get_session_info, sync=False),
+            "aria2.shutdown": Method(self._accept, sync=False),
+            "aria2.forceShutdown": Method(self._accept, sync=False),
+            "aria2.getGlobalStat": Method(self._get_global_stat),
+            "aria2.saveSession": Method(self._accept, sync=False),
+            "system.listMethods": Method(self._list_methods, sync=False),
+            "system.listNotifications": Method(self._list_notifications, sync=False),
+        }
+
+    def cost_of(self, name: str) -> int:
+        """Return the number of calls that a method counts as in the budget of a request."""
+        return CHANGE_ALL_COST if name.endswith(CHANGES_ALL) else 1
+
+    async def call(self, call: Call, caller: Caller) -> Any:
+        """Return the result of any method but `MULTICALL`. Raises `RpcError`."""
+        name, parameters, token = call.name, call.parameters, ""
+        if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
+            token, *parameters = parameters
+        if not name.startswith("system."):
+            self._secret.check(token.removeprefix(TOKEN), caller.client, time.monotonic())
+        method = self.methods.get(name)
+        if method is None:
+            raise RpcError(f"No such method: {name}")
+        if not caller.may_change and not name.startswith(READING):
+            raise RpcError("This GET request can only read. Use POST or a WebSocket.")
+        arguments = check_parameters(parameters, method.parameters)
+        try:
+            return await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
+        except (Unavailable, UnknownOutcome) as error:
+            raise RpcUnavailable(error.detail) from None
+        except AriaClusterError as error:
+            raise RpcError(error.detail) from None
+
+    async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
+        """Run a method once the table has all writes that any node had confirmed at `received_at`. Only a read that succeeds
+        may do without them: clients forget an unknown GID, for example."""
+        if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
+            if is_write:
+                await self._replica.sync_for_write()
+            elif not await self._replica.try_sync():
+                if self._replica.ready:  # the table of a starting node lacks tasks, and the answer can't say so
+                    with suppress(RpcError):
+                        return await method.run(*arguments)
+                await self._replica.sync()
+            self._synced_at = received_at
+        return await method.run(*arguments)
+
+    # -- adding ------------------------------------------------------------------------------------------------
+
+    async def _add_uri(self, uris: list[Any], options: Mapping[str, Any] | None, position: int | None) -> str:
+        urls = [uri for uri in uris if isinstance(uri, str)]
+        if not urls:
+            raise RpcError("URI is not provided.")
+        urls = [url.replace(" ", "%20") for url in urls if _is_url(url)]
+        if not urls:
+            raise RpcError("No URI to download.")
+        return await self._add(options, position, urls=urls)
+
+    async def _add_torrent(
+        self, document: str, uris: list[Any] | None, options: Mapping[str, Any] | None, position: int | None
+    ) -> str:
+        if web_seeds := [uri for uri in uris or () if isinstance(uri, str) and _is_url(uri)]:
+            document = await finish_in_thread(_with_web_seeds, document, web_seeds)
+        return await self._add(options, position, torrent=document)
+
+    async def _add_metalink(self, document: str, options: Mapping[str, Any] | None, position: int | None) -> list[str]:
+        return [await self._add(options, position, metalink=document)]
+
+    async def _add(self, options: Mapping[str, Any] | None, position: int | None, **what: Any) -> str:
+        if position is not None and position < 0:
+            raise RpcError("Position must be greater than or equal to 0.")
+        wanted = aria2_options.normalized(options or {}, aria2_options.DOWNLOAD)
+        task_id = wanted.get("gid", "") or secrets.token_hex(8)
+        if not re.fullmatch("[0-9a-fA-F]{16}", task_id) or task_id.lower() in self._replica.table.tasks:
+            raise RpcError("No URI to download.")
+        if task_id.lower() in self._replica.table.removed_ids:
+            raise RpcError(f"GID {task_id} was used before. Choose another one.")
+        if repeats := await self._find_repeated(what.get("urls", []), wanted):
+            request = self._services.submissions.request_of(repeats)
+            what["urls"], wanted = list(request.urls), aria2_options.restore_secrets(wanted, request)
+        is_document = "urls" not in what or any(map(task_validation.is_document, what["urls"]))
+        fields = aria2_options.task_fields(self._global_options.stored | wanted, is_document=is_document)
+        fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
+        create = TaskCreate(**what, **fields, paused=wanted.get("pause") == "true", force=True)
+        try:
+            await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats)
+        except InvalidInput as error:
+            if error.field == "torrent":
+                raise RpcError("Bencode decoding failed") from None
+            if error.field == "metalink":
+                raise RpcError("Could not parse Metalink XML document.") from None
+            raise
+        if position is not None:
+            await self._lists.move(task_id.lower(), position)
+        return task_id.lower()
+
+    async def _find_repeated(self, urls: list[str], options: Mapping[str, str]) -> Task | None:
+        """Return the stopped download whose secrets a client asks for: it knows only their redacted form."""
+        if urls and any(aria2_options.REDACTED in text for text in (*urls, *options.values())):
+            for task in await self._lists.stopped(-1, MAX_STOPPED):
+                if [redact_url(url) for url in task.spec.urls] == urls:
+                    return task
+        return None
+
+    # -- control -----------------------------------------------------------------------------------------------
+
+    async def _remove(self, gid: str) -> str:
+        task = self._find(gid)
+        if task.state in FINAL:
+            raise RpcError(f"Active Download not found for GID#{task.id}")
+        await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
+        return task.id
+
+    async def _pause(self, gid: str) -> str:
+        task = self._find(gid)
+        if task.state in FINAL or task.state is TaskState.PAUSED:
+            raise RpcError(f"GID#{task.id} cannot be paused now")
+        await self._replica.change(Pause(task.id))
+        return task.id
+
+    async def _unpause(self, gid: str) -> str:
+        task = self._find(gid)
+        if task.state is not TaskState.PAUSED:
+            raise RpcError(f"GID#{task.id} cannot be unpaused now")
+        await self._replica.change(Resume(task.id))
+        return task.id
+
+    async def _pause_all(self) -> str:
+        return await self._change_all(Pause, (TaskState.DOWNLOADING, TaskState.QUEUED, TaskState.PENDING))
+
+    async def _unpause_all(self) -> str:
+        return await self._change_all(Resume, (TaskState.PAUSED,))
+
+    async def _purge(self) -> str:
+        return await self._change_all(Remove, FINAL)
+
+    async def _change_all(self, command: Callable[[str], Command], states: Iterable[TaskState]) -> str:
+        table = self._replica.table
+        tasks = [task_id for state in states for task_id in table.by_state[state].values()]
+        await self._replica.propose_many([command(task_id) for task_id in tasks], at_once=MAX_IN_FLIGHT)
+        return "OK"
+
+    async def _remove_result(self, gid: str) -> str:
+        task = self._find(gid)
+        if task.state not in FINAL:
+            raise RpcError(f"Could not remove download result of GID#{task.id}")
+        await self._replica.change(Remove(task.id))
+        return "OK"
+
+    async def _change_position(self, gid: str, position: int, how: str) -> int:
+        if how not in ("POS_SET", "POS_CUR", "POS_END"):
+            raise RpcError("Illegal argument.")
+        task = self._find(gid)
+        start = 0
+        if how != "POS_SET":
+            place, last = await self._lists.place_of(task)
+            start = place if how == "POS_CUR" else last
+        moved = await self._lists.move(task.id, start + position)
+        if moved is None:
+            raise RpcError(f"GID#{task.id} not found in the waiting queue.")
+        return moved
+
+    async def _change_uri(
+        self, gid: str, file_number: int, remove: list[Any], add: list[Any], position: int | None
+    ) -> list[int]:
+        task = self._find(gid)
+        if task.state in FINAL or task.spec.document is not None:
+            raise RpcError(f"Cannot remove URIs from GID#{task.id}")
+        if file_number > 1:
+            raise RpcError("fileIndex is out of range")
+        old = list(self._services.submissions.request_of(task).urls)
+        kept, shown = list(old), [redact_url(one) for one in old]
+        for url in remove:
+            if url in kept or url in shown:
+                place = (kept if url in kept else shown).index(url)
+                del kept[place], shown[place]
+        new = [url for url in add if isinstance(url, str) and _is_url(url)]
+        place = len(kept) if position is None else max(0, position)
+        urls = [*kept[:place], *new, *kept[place:]]
+        if not urls:
+            raise RpcError("A download needs at least one URI.")
+        if urls != old:
+            await self._services.submissions.relink(task, RelinkRequest(urls=urls))
+            if task.state is TaskState.PAUSED:
+                await self._replica.change(Pause(task.id))
+        return [len(old) - len(kept), len(new)]
+
+    # -- reading -----------------------------------------------------------------------------------------------
+
+    async def _tell_status(self, gid: str, keys: list[Any] | None) -> status.Struct:
+        return await self._details.describe_one(self._find(gid), _names(keys))
+
+    async def _tell_active(self, keys: list[Any] | None) -> status.LazyList:
+        active = await self._details.describe_active(_names(keys))
+        return status.LazyList(lambda: active)
+
+    async def _tell_waiting(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
+        return await self._details.describe(await self._lists.waiting(offset, count), _names(keys))
+
+    async def _tell_stopped(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
+        return await self._details.describe(await self._lists.stopped(offset, count), _names(keys))
+
+    async def _get_uris(self, gid: str) -> status.LazyList:
+        task = self._find(gid)
+        if task.state in FINAL:
+            raise RpcError(f"No URI data is available for GID#{task.id}")
+        return status.LazyList(lambda: status.uris_of(task))
+
+    async def _get_files(self, gid: str) -> status.LazyList:
+        files = (await self._tell_status(gid, ["files"]))["files"]
+        return status.LazyList(lambda: files)
+
+    async def _get_peers(self, gid: str) -> status.LazyList:
+        task = self._find(gid)
+        if task.state in FINAL:
+            raise RpcError(f"No peer data is available for GID#{task.id}")
+        live = await self._details.refresh(task)
+        return status.LazyList(lambda: status.peers_of(live) if live else [])
+
+    async def _get_servers(self, gid: str) -> status.LazyList:
+        task = self._find(gid)
+        if not is_active(task):
+            raise RpcError(f"No active download for GID#{task.id}")
+        live = await self._details.refresh(task)
+        return status.LazyList(lambda: status.servers_of(task, live) if live else [])
+
+    async def _get_global_stat(self) -> dict[str, str]:
+        await self._services.heartbeats.refresh()
+        active, waiting, stopped = self._lists.counts()
+        down, up = self._lists.speeds()
+        return {
+            "downloadSpeed": str(down),
+            "numActive": str(active),
+            "numStopped": str(min(stopped, MAX_STOPPED)),
+            "numStoppedTotal": str(stopped),
+            "numWaiting": str(waiting),
+            "uploadSpeed": str(up),
+        }
+
+    # -- options -----------------------------------------------------------------------------------------------
+
+    async def _get_option(self, gid: str) -> dict[str, str]:
+        task = self._find(gid)
+        defaults = self._global_options.show()
+        return {name: defaults[name] for name in aria2_options.DEFAULTS} | aria2_options.options_of(task)
+
+    async def _change_option(self, gid: str, options: Mapping[str, Any]) -> str:
+        task = self._find(gid)
+        if task.state in FINAL:
+            raise RpcError(f"Cannot change option for GID#{task.id}")
+        fields = aria2_options.task_fields(
+            aria2_options.normalized(options, aria2_options.DOWNLOAD),
+            is_document=any(map(task_validation.is_document, task.spec.urls)),
+        )
+        await self._services.submissions.edit(task.id, TaskPatch(**fields))
+        return "OK"
+
+    async def _get_global_option(self) -> dict[str, str]:
+        return self._global_options.show()
+
+    async def _change_global_option(self, options: Mapping[str, Any]) -> str:
+        await self._global_options.change(aria2_options.normalized(options, aria2_options.GLOBAL))
+        return "OK"
+
+    # -- the rest ----------------------------------------------------------------------------------------------
+
+    async def _get_version(self) -> dict[str, Any]:
+        return {"enabledFeatures": FEATURES, "version": self._lists.aria2_version() or VERSION}
+
+    async def _get_session_info(self) -> dict[str, str]:
+        membership = self._services.local_node.membership
+        cluster_id = membership.cluster_id if membership else ""
+        return {"sessionId": hashlib.sha1(cluster_id.encode(), usedforsecurity=False).hexdigest()}
+
+    async def _accept(self) -> str:
+        """Every task is saved already, and a client does not stop the cluster."""
+        return "OK"
+
+    async def _list_methods(self) -> list[str]:
+        *names, list_methods, list_notifications = self.methods
+        return [*names, MULTICALL, list_methods, list_notifications]
+
+    async def _list_notifications(self) -> list[str]:
+        return NOTIFICATIONS
+
+    def _find(self, gid: str) -> Task:
+        tasks = self._replica.table.tasks
+        if not re.fullmatch("[0-9a-fA-F]{1,16}", gid):
+            raise RpcError(f"Invalid GID {gid}")
+        wanted = gid.lower()
+        if (task := tasks.get(wanted)) is not None:
+            return task
+        found = [task_id for task_id in tasks if task_id.startswith(wanted)] if len(wanted) < 16 else []
+        if len(found) > 1:
+            raise RpcError(f"GID {gid} is not unique")
+        if not found:
+            raise RpcError(f"GID {gid} is not found")
+        return tasks[found[0]]
+
+
+def _is_url(text: str) -> bool:
+    """Return whether aria2 would try to download it: it needs a scheme, and is not a local file."""
+    return re.match(r"(?!file:)[A-Za-z][A-Za-z0-9+.-]*:", text) is not None
+
+
+def _with_web_seeds(document: str, urls: list[str]) -> str:
+    try:
+        return base64.b64encode(add_web_seeds(base64.b64decode(document), urls)).decode()
+    except (InvalidInput, ValueError):
+        raise RpcError("Bencode decoding failed") from None
+
+
+def _names(keys: list[Any] | None) -> list[str]:
+    return [key[:MAX_KEY_CHARS] for key in (keys or [])[:MAX_KEYS] if isinstance(key, str)]

@@ -1,0 +1,130 @@
+"""The paths `/jsonrpc` (POST, GET with JSONP, WebSocket) and `/rpc` (XML-RPC)."""
+
+import asyncio
+import re
+import time
+from functools import partial
+
+from aiohttp import WSMsgType, web
+
+from ariacluster.domain.task import MAX_TEXT
+from ariacluster.protocol.quotas import client_of
+from ariacluster.protocol.routes import JSON_RPC, XML_RPC
+from ariacluster_node.api import limits
+from ariacluster_node.api.http import read_body
+from ariacluster_node.api.limits import messages
+from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
+from ariacluster_node.aria2_rpc.methods import Aria2Methods, Caller
+from ariacluster_node.aria2_rpc.notifications import Notifier
+from ariacluster_node.aria2_rpc.response import Response, Syntax
+from ariacluster_node.system.concurrency import finish_in_thread
+
+MAX_REQUEST_BYTES = MAX_TEXT + 1024 * 1024
+"""Size limit of a request: the largest document in base64, and its options."""
+
+LARGE_BYTES = 64 * 1024
+"""XML above this size is parsed in a thread: it takes more than a few ms."""
+
+HEARTBEAT_S = 30.0
+CLOSE_TIMEOUT_S = 0.5
+
+METHODS: web.AppKey[Aria2Methods] = web.AppKey("aria2_methods", Aria2Methods)
+NOTIFIER: web.AppKey[Notifier] = web.AppKey("aria2_notifier", Notifier)
+
+routes = web.RouteTableDef()
+
+
+def add_routes(app: web.Application, methods: Aria2Methods, notifier: Notifier) -> None:
+    """Add the routes to `app`. All WebSockets are closed when the application shuts down."""
+
+    async def close(_: web.Application) -> None:
+        await notifier.close()
+
+    app[METHODS] = methods
+    app[NOTIFIER] = notifier
+    app.add_routes(routes)
+    app.on_shutdown.append(close)
+
+
+@routes.post(JSON_RPC)
+async def post(request: web.Request) -> web.StreamResponse:
+    body = await read_body(request, MAX_REQUEST_BYTES)
+    response = _new_response(request, json_rpc.SYNTAX)
+    status = await json_rpc.answer(response, body)
+    return await limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
+
+
+@routes.get(JSON_RPC)
+async def get(request: web.Request) -> web.StreamResponse:
+    """Answer a GET, or open a WebSocket."""
+    socket = web.WebSocketResponse(
+        heartbeat=HEARTBEAT_S, max_msg_size=MAX_REQUEST_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
+    )
+    if socket.can_prepare(request):
+        return await _serve_socket(request, socket)
+    has_secret = request.app[METHODS].has_secret
+    # Anybody can make a browser or a node send a GET. `RequestGuard` has checked the Origin, and each call needs the secret.
+    response = _new_response(request, json_rpc.SYNTAX, may_change=has_secret or "Origin" in request.headers)
+    status = await json_rpc.answer(response, json_rpc.request_of(request.query))
+    callback = request.query.get("jsoncallback", "")
+    if not re.fullmatch(r"[\w$.]+", callback):
+        return await limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
+    response.body[:0] = callback.encode() + b"("
+    response.body += b")"
+    script = _respond(request, response.body, "text/javascript", status)
+    if has_secret:
+        script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
+    return await limits.send_now(request, script)
+
+
+@routes.options(JSON_RPC)
+async def allow(request: web.Request) -> web.Response:
+    """Answer the preflight request of a browser (CORS)."""
+    response = _respond(request, b"", "text/plain")
+    response.headers["Access-Control-Allow-Methods"] = "POST, GET, OPTIONS"
+    response.headers["Access-Control-Allow-Headers"] = request.headers.get("Access-Control-Request-Headers", "*")
+    response.headers["Access-Control-Max-Age"] = "1728000"
+    return response
+
+
+@routes.post(XML_RPC)
+async def post_xml(request: web.Request) -> web.StreamResponse:
+    body = await read_body(request, MAX_REQUEST_BYTES)
+    try:
+        call = await finish_in_thread(xml_rpc.parse_call, body) if len(body) > LARGE_BYTES else xml_rpc.parse_call(body)
+    except xml_rpc.InvalidXml:
+        return web.Response(status=400)
+    response = _new_response(request, xml_rpc.SYNTAX)
+    await xml_rpc.answer(response, call)
+    return await limits.send_now(request, _respond(request, response.body, "text/xml"))
+
+
+def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
+    caller = Caller(client_of(request.remote), time.monotonic(), may_change)
+    return Response(request.app[METHODS], caller, syntax, partial(limits.take_body, request))
+
+
+def _respond(request: web.Request, body: bytes | bytearray, content_type: str, status: int = 200) -> web.Response:
+    """Return a response that the page which sent the request may read. Its origin has been checked."""
+    headers = {"Access-Control-Allow-Origin": "*"} if "Origin" in request.headers else None
+    return web.Response(body=body, status=status, content_type=content_type, headers=headers)
+
+
+async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
+    with limits.stream_of(request):
+        await socket.prepare(request)
+        return await _answer_messages(request, socket)
+
+
+async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
+    with request.app[NOTIFIER].listening(request, socket):
+        async for message in messages(request, socket):
+            if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
+                break
+            response = _new_response(request, json_rpc.SYNTAX)
+            await json_rpc.answer(response, message.data)
+            await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
+            del message, response  # or an idle socket would keep its memory
+            limits.release_body(request)
+            await asyncio.sleep(0)  # messages that have arrived already are read without a pause
+    return socket

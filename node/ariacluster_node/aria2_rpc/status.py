@@ -1,0 +1,240 @@
+"""Tasks as aria2's `tellStatus` describes downloads. Pure: what is not in the table comes as arguments."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from ariacluster.domain.aria2_options import selected_numbers
+from ariacluster.domain.duplicates import info_hash_of
+from ariacluster.domain.member import Progress
+from ariacluster.domain.task import FINAL, Task, TaskState, name_of
+from ariacluster.domain.torrent import Torrent
+from ariacluster.domain.url_parser import fields, split
+from ariacluster.messages import to_text
+from ariacluster.protocol.resources import LiveResource, LiveServer
+from ariacluster_node.aria2_rpc.lists import is_active
+from ariacluster_node.aria2_rpc.options import ROOT, absolute_folder
+from ariacluster_node.system.credentials import redact_tracker, redact_url
+
+Struct = dict[str, Any]
+
+PIECE_LENGTH = 1024 * 1024
+"""aria2's default, for downloads other than torrents."""
+
+METADATA_PIECE_LENGTH = 16 * 1024
+"""Piece length of a magnet link's metadata (BEP 9)."""
+
+MAX_PIECES = 2**23
+"""Limit of a bitfield that is made from a number, which another node has reported."""
+
+STATUSES = {
+    TaskState.PENDING: "waiting",
+    TaskState.QUEUED: "waiting",
+    TaskState.DOWNLOADING: "active",
+    TaskState.PAUSED: "paused",
+    TaskState.COMPLETED: "complete",
+    TaskState.FAILED: "error",
+    TaskState.CANCELED: "removed",
+}
+
+REMOVED = 31
+"""aria2's error code of a download that a user removed."""
+
+
+class LazyList:
+    """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response."""
+
+    def __init__(self, items: Callable[[], Iterable[Struct]]) -> None:
+        self._items = items
+
+    def __iter__(self) -> Iterator[Struct]:
+        return iter(self._items())
+
+
+def status_of(
+    task: Task,
+    progress: Progress | None = None,
+    torrent: Torrent | None = None,
+    live: LiveResource | None = None,
+    wanted: frozenset[str] = frozenset(),
+) -> Struct:
+    """Return the answer of `tellStatus`. `torrent`: contents of an uploaded torrent. `live`: the last report of the aria2c that
+    runs the task. `wanted`: the keys to return; all if there are none."""
+    result, active = task.result, is_active(task)
+    if progress is not None and progress.attempt != task.attempt:
+        progress = None
+    if result is not None:
+        total = completed = result.total_bytes
+    elif progress is not None:
+        total, completed = progress.total or task.size, progress.completed
+    else:
+        total, completed = task.size, 0
+    info_hash = _info_hash(task)
+    piece_length = _piece_length(info_hash, torrent, live)
+    pieces = -(-(torrent.size if torrent else total) // piece_length)
+    status: Struct = {
+        "completedLength": str(completed),
+        "connections": str(progress.connections if active and progress else 0),
+        "dir": absolute_folder(task.spec.dir),
+        "downloadSpeed": str(progress.speed if active and progress else 0),
+        "gid": task.id,
+        "numPieces": str(live.piece_count if live and live.piece_count else pieces),
+        "pieceLength": str(piece_length),
+        "status": "active" if active else STATUSES[task.state],
+        "totalLength": str(total),
+        "uploadLength": str(live.uploaded if live else 0),
+        "uploadSpeed": str(live.upload_speed if live and active else 0),
+    }
+    if not wanted or "files" in wanted:
+        files = LazyList(lambda: _files(task, total, completed, torrent, live))
+        # Most downloads have one file, and a plain list is encoded faster.
+        status["files"] = files if torrent or live or (result and len(result.files) > 1) else list(files)
+    if result is not None and (not wanted or "bitfield" in wanted):
+        status["bitfield"] = _full_bitfield(pieces)
+    elif live and live.pieces:
+        status["bitfield"] = live.pieces
+    if info_hash:
+        status["infoHash"] = info_hash
+        status["numSeeders"] = str(live.seeders if live and active else 0)
+        status["seeder"] = _flag(result is not None)
+        if not wanted or "bittorrent" in wanted:
+            status["bittorrent"] = _bittorrent(task, torrent)
+    if task.state in (TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED):
+        code, status["errorMessage"] = _error(task)
+        status["errorCode"] = str(code)
+    return {key: value for key, value in status.items() if key in wanted} if wanted else status
+
+
+def _error(task: Task) -> tuple[int, str]:
+    if task.state is TaskState.FAILED:
+        last = task.failures[-1] if task.failures else None
+        return (last.code if last and last.code else 1), to_text(task.reason or (last.message if last else ""))
+    return (REMOVED if task.state is TaskState.CANCELED else 0), ""
+
+
+def _info_hash(task: Task) -> str:
+    if task.spec.document is not None:
+        return task.spec.document.info_hash
+    first = task.spec.urls[0] if task.spec.urls else ""
+    return info_hash_of(first) if first[:7].lower() == "magnet:" else ""
+
+
+def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | None) -> int:
+    if torrent is not None:
+        return torrent.piece_length
+    if live is not None and live.piece_length:
+        return live.piece_length
+    return METADATA_PIECE_LENGTH if info_hash else PIECE_LENGTH
+
+
+def _full_bitfield(pieces: int) -> str:
+    """Return the bitfield of a complete download in hex: a bit per piece, the highest bit first, padded to bytes."""
+    whole, rest = divmod(min(pieces, MAX_PIECES), 8)
+    return "ff" * whole + (f"{0xFF00 >> rest & 0xFF:02x}" if rest else "")
+
+
+def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
+    described: Struct = {"info": {"name": torrent.name if torrent else name_of(task)}}
+    if torrent is None:
+        links = fields(split(task.spec.urls[0]).query, "tr") if task.spec.urls else ()
+        return described | {"announceList": [[redact_tracker(link)] for link in links]}
+    described["announceList"] = [[redact_tracker(url) for url in tier] for tier in torrent.trackers]
+    described["mode"] = "single" if torrent.single else "multi"
+    if torrent.comment:
+        described["comment"] = torrent.comment
+    if torrent.created:
+        described["creationDate"] = torrent.created
+    return described
+
+
+def _files(
+    task: Task, total: int, completed: int, torrent: Torrent | None, live: LiveResource | None
+) -> Iterable[Struct]:
+    result = task.result
+    if result is not None and (torrent is None or len(result.files) == result.file_count):
+        return (
+            _file(number, f"{ROOT}/{file.path}", file.length, file.length, uris_of(task) if number == 1 else [])
+            for number, file in enumerate(result.files, 1)
+        )
+    if live is not None and live.files:
+        return (
+            _file(number, f"{ROOT}/{file.path}", file.length, file.completed, uris_of(task), file.selected)
+            for number, file in enumerate(live.files, 1)
+        )
+    folder = absolute_folder(task.spec.dir)
+    if torrent is not None:
+        wanted = selected_numbers(task.spec.options, len(torrent.files))
+        below = folder if torrent.single else f"{folder}/{torrent.name}"
+        return (
+            _file(number, f"{below}/{file.path}", file.length, file.length if result else 0, [], number in wanted)
+            for number, file in enumerate(torrent.files, 1)
+            if not file.padding
+        )
+    return [_file(1, _path(task, folder, total), total, completed, uris_of(task))]
+
+
+def _path(task: Task, folder: str, total: int) -> str:
+    """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
+    if _is_magnet(task) and not (is_active(task) and total):
+        return f"[METADATA]{name_of(task)}"
+    if task.spec.out or task.spec.document or is_active(task) or task.result:
+        return f"{folder}/{name_of(task)}"
+    return ""
+
+
+def _is_magnet(task: Task) -> bool:
+    return task.spec.document is None and bool(task.spec.urls) and task.spec.urls[0][:7].lower() == "magnet:"
+
+
+def _file(number: int, path: str, length: int, completed: int, uris: Sequence[Struct], selected: bool = True) -> Struct:
+    return {
+        "completedLength": str(completed),
+        "index": str(number),
+        "length": str(length),
+        "path": path,
+        "selected": _flag(selected),
+        "uris": uris,
+    }
+
+
+def uris_of(task: Task) -> list[Struct]:
+    """Return the answer of `getUris`. Passwords are redacted."""
+    if task.spec.document is not None or _is_magnet(task):
+        return []
+    status = "used" if is_active(task) or (task.state in FINAL and task.attempt) else "waiting"
+    return [{"status": status, "uri": redact_url(url)} for url in task.spec.urls]
+
+
+def servers_of(task: Task, live: LiveResource) -> list[Struct]:
+    """Return the answer of `getServers`: every file has all servers, because aria2 does not say more."""
+    servers = [
+        {"currentUri": server.uri, "downloadSpeed": str(server.speed), "uri": server.uri}
+        for server in live.servers
+        if not _is_peer(server)
+    ]
+    return [{"index": str(number), "servers": servers} for number in range(1, max(1, len(live.files)) + 1)]
+
+
+def peers_of(live: LiveResource) -> Iterable[Struct]:
+    """Return the answer of `getPeers`. The pieces are known only for seeders, which have all of them."""
+    return (
+        {
+            "amChoking": _flag(peer.choked),
+            "bitfield": _full_bitfield(live.piece_count if peer.seeder else 0),
+            "downloadSpeed": str(peer.speed),
+            "ip": peer.address,
+            "peerChoking": _flag(peer.choking),
+            "peerId": peer.client,
+            "port": str(peer.port),
+            "seeder": _flag(peer.seeder),
+            "uploadSpeed": str(peer.upload_speed),
+        }
+        for peer in live.peers
+    )
+
+
+def _flag(value: bool) -> str:
+    return "true" if value else "false"
+
+
+def _is_peer(server: LiveServer) -> bool:
+    return "://" not in server.uri

@@ -1,0 +1,107 @@
+"""XML-RPC messages, which Sonarr, Radarr and others use.
+
+The XML is untrusted: document types, and with them entities, are refused, and nesting is limited.
+"""
+
+import base64
+import xmlrpc.client
+from typing import Any
+from xml.parsers import expat
+
+from ariacluster.domain.xml_chunks import parse_in_chunks
+from ariacluster_node.api.http import has_too_many_values
+from ariacluster_node.aria2_rpc.methods import Call
+from ariacluster_node.aria2_rpc.parameters import RpcError
+from ariacluster_node.aria2_rpc.response import Response, Syntax
+
+MAX_DEPTH = 64
+"""Limit of nested elements. A `system.multicall` with options needs about 20."""
+
+AROUND_RESULT = (
+    b"<?xml version='1.0'?>\n<methodResponse>\n<params>\n<param>\n",
+    b"</param>\n</params>\n</methodResponse>\n",
+)
+
+
+def _encode(value: Any) -> bytes:
+    """Return the element `value`. The library encodes only whole lists of parameters."""
+    text = xmlrpc.client.Marshaller().dumps([value])
+    return text.removeprefix("<params>\n<param>\n").removesuffix("</param>\n</params>\n").encode()
+
+
+SYNTAX = Syntax(
+    encode=_encode,
+    array=(b"<value><array><data>", b"</data></array></value>"),
+    struct=(b"<value><struct>", b"</struct></value>"),
+    member=(b"<member><name>%s</name>", b"</member>"),
+    separator=b"",
+    fault=lambda error: {"faultCode": error.code, "faultString": error.message},
+)
+
+
+class InvalidXml(Exception):
+    """The body is not an XML-RPC call."""
+
+
+async def answer(response: Response, call: Call) -> None:
+    """Write the response to a call."""
+    try:
+        response.reserve(1)
+        await response.add_result(call, AROUND_RESULT)
+    except RpcError as error:
+        fault = xmlrpc.client.Fault(error.code, error.message)
+        response.body += xmlrpc.client.dumps(fault, methodresponse=True).encode()
+
+
+def parse_call(body: bytes) -> Call:
+    """Parse a call. Raises `InvalidXml`."""
+    if has_too_many_values(body):
+        raise InvalidXml
+    unmarshaller = xmlrpc.client.Unmarshaller()
+    unmarshaller.xml(None, None)  # type: ignore[arg-type]  # expat has decoded the text
+    parser = expat.ParserCreate()
+    parser.buffer_text = True
+    depth = 0
+
+    def start(tag: str, attributes: dict[str, str]) -> None:
+        nonlocal depth
+        depth += 1
+        if depth > MAX_DEPTH:
+            raise InvalidXml
+        unmarshaller.start(tag, attributes)
+
+    def end(tag: str) -> None:
+        nonlocal depth
+        depth -= 1
+        unmarshaller.end(tag)
+
+    def refuse(*_: object) -> None:
+        raise InvalidXml
+
+    parser.StartElementHandler = start
+    parser.EndElementHandler = end
+    parser.CharacterDataHandler = unmarshaller.data
+    parser.StartDoctypeDeclHandler = refuse
+    try:
+        if not parse_in_chunks(parser, body):
+            raise InvalidXml
+        parameters, method = unmarshaller.close(), unmarshaller.getmethodname()
+    except (expat.ExpatError, xmlrpc.client.Error, ValueError, TypeError, LookupError, ArithmeticError):
+        raise InvalidXml from None
+    if not method:
+        raise InvalidXml
+    return Call(method, [_as_json(value) for value in parameters])
+
+
+def _as_json(value: Any) -> Any:
+    """Return the value as a JSON-RPC client would send it: documents in base64."""
+    match value:
+        case xmlrpc.client.Binary():
+            return base64.b64encode(value.data).decode()
+        case list() | tuple():
+            return [_as_json(item) for item in value]
+        case dict():
+            return {name: _as_json(item) for name, item in value.items()}
+        case bool() | int() | float() | str() | None:
+            return value
+    return str(value)

@@ -1,0 +1,154 @@
+"""Find the cluster of this node: the one it belongs to, one that admits it, or a new one."""
+
+import asyncio
+import secrets
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, StartFailed
+from ariacluster_node.cluster import cluster_choice
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.node_info import JoinRequest, Membership
+
+log = structlog.get_logger()
+
+LISTEN_S = 2.0
+"""Seconds a new node listens before it decides. Up to 50 % are added at random, so that two nodes don't create two clusters."""
+
+RETRY_DELAY_S = 0.5
+"""Seconds between attempts to join the given nodes."""
+
+POLL_INTERVAL_S = 0.2
+"""Seconds between checks of the nodes on the LAN."""
+
+
+class Bootstrap:
+    """Joins or creates a cluster. `invited_by`: API addresses to join instead of listening."""
+
+    def __init__(
+        self,
+        local_node: LocalNode,
+        lan: DiscoveredNodes,
+        peers: PeerClient,
+        clock: Clock,
+        *,
+        multicast: bool,
+        invited_by: tuple[str, ...] = (),
+    ) -> None:
+        self._local_node = local_node
+        self._lan = lan
+        self._peers = peers
+        self._clock = clock
+        self._multicast = multicast
+        self.invited_by = invited_by
+        self._logged: dict[str, str] = {}
+
+    async def run(self) -> Membership:
+        """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running."""
+        if (known := self._local_node.membership) is not None:
+            await self._reject_copies(known)
+            log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
+            return known
+        membership = await (self._join_invited() if self.invited_by else self._join_or_create())
+        await self._local_node.save_membership(membership)
+        return membership
+
+    async def request_join(
+        self, api_address: str, *, from_cluster: str = "", disconnected: bool = False
+    ) -> Membership | None:
+        """Ask a node to admit this one. If it refuses, log the reason and return None."""
+        me = self._local_node.member
+        join_request = JoinRequest(
+            node_id=me.id,
+            node_name=me.name,
+            cluster_name=self._local_node.cluster_name,
+            version=me.version,
+            from_cluster=from_cluster,
+            disconnected=disconnected,
+            command_version=COMMAND_VERSION,
+        )
+        try:
+            membership = await self._peers.request_join(api_address, join_request)
+        except AriaClusterError as error:
+            self._log_once(api_address, error.detail)
+            return None
+        log.info("joining cluster", cluster=membership.cluster_id, api_address=api_address)
+        return membership
+
+    def create_membership(self, *, recovered_from: str = "") -> Membership:
+        """Create a cluster with this node only. `recovered_from`: id of the cluster that it replaces."""
+        me = self._local_node.member
+        return Membership(
+            cluster_id=secrets.token_hex(8),
+            cluster_name=self._local_node.cluster_name,
+            key=secrets.token_hex(32),
+            peers={me.id: me.raft_address},
+            api_addresses={me.id: me.api_address},
+            created_at=self._clock.now(),
+            single_node=not recovered_from,
+            recovered_from=recovered_from,
+        )
+
+    async def _join_invited(self) -> Membership:
+        while True:
+            for api_address in self.invited_by:
+                if membership := await self.request_join(api_address):
+                    return membership
+            await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _join_or_create(self) -> Membership:
+        if not self._multicast:
+            return self._create_cluster()
+        await asyncio.sleep(LISTEN_S + secrets.randbelow(1000) / 1000 * LISTEN_S / 2)
+        contacted: set[str] = set()
+        while True:
+            nodes = [info for info in self._lan.nodes() if info.cluster_name == self._local_node.cluster_name]
+            match cluster_choice.decide(self._local_node.member.id, self._local_node.cluster_name, nodes):
+                case cluster_choice.CreateCluster():
+                    # Create a cluster only if the nodes found don't know others that this node missed.
+                    uncontacted = [info.api_address for info in nodes if info.api_address not in contacted]
+                    if not uncontacted:
+                        return self._create_cluster()
+                    contacted.update(uncontacted)
+                    await self._lan.exchange_nodes(uncontacted)
+                    continue
+                case cluster_choice.Wait(target):
+                    self._log_once("wait", f"{target} creates the cluster")
+                case cluster_choice.Join(nodes_):
+                    for node in nodes_:
+                        if membership := await self.request_join(node.api_address):
+                            return membership
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _create_cluster(self) -> Membership:
+        membership = self.create_membership()
+        log.info("creating cluster", cluster=membership.cluster_id, name=self._local_node.cluster_name)
+        return membership
+
+    async def _reject_copies(self, known: Membership) -> None:
+        """Raise an error if a copy of this node is running: together they would vote twice. Look for it at this node's last
+        address and where other nodes have seen it."""
+        me = self._local_node.member
+        await self._lan.exchange_nodes(
+            api_address for api_address in known.api_addresses.values() if api_address != me.api_address
+        )
+        elsewhere = {
+            known.api_addresses.get(me.id, me.api_address),
+            *self._lan.addresses_of(me.id),
+            *self._lan.duplicate_ids,
+        } - {me.api_address}
+        for other in await self._lan.exchange_nodes(elsewhere):
+            if other.node_id == me.id and other.run_id != self._local_node.run_id:
+                raise StartFailed(
+                    f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "
+                    "copied? Start this one with an empty data folder (--data)."
+                )
+
+    def _log_once(self, target: str, what: str) -> None:
+        if self._logged.get(target) != what:
+            self._logged[target] = what
+            log.info("join pending", api_address=target, reason=what)

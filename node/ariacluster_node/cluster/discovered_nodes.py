@@ -1,0 +1,139 @@
+"""The nodes on this LAN, found with multicast or reported by other nodes.
+
+Multicast loses packets, and some networks block it. So nodes also exchange the nodes they know over their APIs: one contact is
+enough to find all others.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.node_info import NodeInfo
+
+log = structlog.get_logger()
+
+
+class Discovery(Protocol):
+    """Service discovery on the LAN."""
+
+    async def start(self, own: NodeInfo) -> None:
+        """Announce this node and listen for others. Logs a warning if multicast does not work."""
+
+    async def update(self, own: NodeInfo) -> None:
+        """Announce changed properties of this node."""
+
+    def nodes(self) -> list[NodeInfo]:
+        """Return the other nodes that are announced now."""
+
+    def query(self) -> None:
+        """Ask all nodes to answer again, which takes up to a second. Cheap enough for every few seconds."""
+
+    @property
+    def duplicate_ids(self) -> tuple[str, ...]:
+        """`host:port` of nodes that announce the id of this node: somebody copied its data folder."""
+
+    async def stop(self) -> None:
+        """Withdraw the announcement. Idempotent."""
+
+
+EXPIRE_S = 15.0
+"""Seconds until a reported node is forgotten unless it is reported again."""
+
+MAX_NODES = 1000
+"""Limit for reported nodes. A LAN has fewer."""
+
+MAX_CONCURRENT = 8
+"""Nodes that are contacted at a time."""
+
+
+class DiscoveredNodes:
+    """Known nodes from `discovery` (None: no multicast) and from exchanges. `announcement` returns this node's description."""
+
+    def __init__(
+        self, discovery: Discovery | None, peers: PeerClient, clock: Clock, announcement: Callable[[], NodeInfo]
+    ) -> None:
+        self._discovery = discovery
+        self._peers = peers
+        self._clock = clock
+        self._announcement = announcement
+        self._last_announcement: NodeInfo | None = None
+        self._reported: dict[tuple[str, str], tuple[NodeInfo, float]] = {}
+        self._own_reports: dict[str, tuple[NodeInfo, float]] = {}  # sent by the nodes themselves
+        self._announced: dict[str, tuple[NodeInfo, float]] = {}  # announcements, and when each was first seen
+
+    @property
+    def duplicate_ids(self) -> tuple[str, ...]:
+        """Addresses where others announce this node's id."""
+        return self._discovery.duplicate_ids if self._discovery is not None else ()
+
+    def nodes(self) -> list[NodeInfo]:
+        """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
+        network failure, multicast can be outdated for a minute."""
+        since = self._clock.monotonic() - EXPIRE_S
+        self._reported = {key: report for key, report in self._reported.items() if report[1] > since}
+        self._own_reports = {node: report for node, report in self._own_reports.items() if report[1] > since}
+        known = {report.node_id: report for report, _ in self._reported.values()}
+        for node, (announced, seen) in self._read_announcements().items():
+            own, reported = self._own_reports.get(node, (announced, seen))
+            # Under another address it may be a copy of the node.
+            known[node] = own if reported > seen and own.api_address == announced.api_address else announced
+        known.pop(self._announcement().node_id, None)
+        return [known[node] for node in sorted(known)]
+
+    def _read_announcements(self) -> dict[str, tuple[NodeInfo, float]]:
+        now, before = self._clock.monotonic(), self._announced
+        entries = self._discovery.nodes() if self._discovery is not None else []
+        self._announced = {
+            node.node_id: known if (known := before.get(node.node_id)) and known[0] == node else (node, now)
+            for node in entries
+        }
+        return self._announced
+
+    def addresses_of(self, node: str) -> list[str]:
+        """Return the reported API addresses of `node`, which can be this one."""
+        return [report.api_address for report, _ in self._reported.values() if report.node_id == node]
+
+    def query(self) -> None:
+        """Query the LAN."""
+        if self._discovery is not None:
+            self._discovery.query()
+
+    async def announce(self) -> None:
+        """Announce this node again if its description has changed."""
+        own = self._announcement()
+        if self._discovery is not None and own != self._last_announcement:
+            self._last_announcement = own
+            await self._discovery.update(own)
+
+    def add(self, report: NodeInfo, *, itself: bool = False) -> None:
+        """Store a node's description, sent by `itself` or by another node."""
+        self._read_announcements()  # so that this report is newer than them
+        key = (report.node_id, report.api_address)
+        if key in self._reported or len(self._reported) < MAX_NODES:
+            self._reported.pop(key, None)  # last in order: the latest address of a node counts
+            self._reported[key] = (report, self._clock.monotonic())
+            if itself:
+                self._own_reports[report.node_id] = self._reported[key]
+
+    async def exchange_nodes(self, api_addresses: Iterable[str]) -> list[NodeInfo]:
+        """Exchange known nodes with the nodes at these addresses (`host:port`). Return those that answer."""
+        slots = asyncio.Semaphore(MAX_CONCURRENT)
+
+        async def exchange_with(api_address: str) -> NodeInfo | None:
+            async with slots:
+                try:
+                    known = await self._peers.exchange_nodes(api_address, self._announcement())
+                except AriaClusterError as error:
+                    log.debug("peer exchange failed", api_address=api_address, reason=error.detail)
+                    return None
+            for number, node in enumerate(known):
+                self.add(node, itself=number == 0)
+            return known[0] if known else None
+
+        answers = await asyncio.gather(*(exchange_with(api_address) for api_address in dict.fromkeys(api_addresses)))
+        return [node for node in answers if node is not None]

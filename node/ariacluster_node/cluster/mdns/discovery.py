@@ -1,0 +1,387 @@
+"""Discovery port over zeroconf."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Coroutine
+
+import structlog
+from zeroconf import (
+    BadTypeInNameException,
+    DNSOutgoing,
+    DNSQuestion,
+    DNSQuestionType,
+    Error,
+    ServiceStateChange,
+    Zeroconf,
+)
+from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster_node.cluster.mdns import network_interfaces
+from ariacluster_node.cluster.mdns.service_info import (
+    QUERY_INTERVAL_S,
+    SERVICE,
+    DuplicateIds,
+    entry_name,
+    from_txt,
+    host,
+    to_service_info,
+)
+from ariacluster_node.system.node_info import NodeInfo
+
+QUERY = 0
+"""Flags of a query (RFC 1035 section 4.1.1)."""
+
+CLASS_IN = 1
+A, PTR, AAAA, SRV = 1, 12, 28, 33
+"""Record types (RFC 1035 section 3.2.2, RFC 3596, RFC 2782)."""
+
+
+def query_all_nodes() -> DNSOutgoing:
+    """Return a query for all nodes."""
+    return _build_query((SERVICE, PTR))
+
+
+def query_own_id(node_id: str) -> DNSOutgoing:
+    """Return a query for nodes with this id. A duplicate's record may differ from ours only in its address."""
+    return _build_query((entry_name(node_id), SRV), (host(node_id), A), (host(node_id), AAAA))
+
+
+def _build_query(*questions: tuple[str, int]) -> DNSOutgoing:
+    out = DNSOutgoing(QUERY)
+    for name, kind in questions:
+        out.add_question(DNSQuestion(name, kind, CLASS_IN))
+    return out
+
+
+SUSPEND_THRESHOLD_S = 10.0
+"""A delay of this many seconds means that the machine was suspended, not just busy."""
+
+
+def clocks() -> tuple[float, ...]:
+    """Return the seconds of all clocks that can reveal a suspension.
+
+    CLOCK_BOOTTIME and the wall clock count sleep. Only the wall clock counts a paused virtual machine.
+    """
+    boot = getattr(time, "CLOCK_BOOTTIME", None)  # Linux only
+    return (time.monotonic(), time.time(), *([] if boot is None else [time.clock_gettime(boot)]))
+
+
+class SuspendDetector:
+    """Detect that the machine was suspended. A clock that jumps forward looks the same, which costs one extra query."""
+
+    def __init__(self) -> None:
+        self._before = clocks()
+
+    def seconds(self, period: float) -> float:
+        """Return the seconds of suspension since the last call, which was `period` seconds ago; 0 if there was none."""
+        before, self._before = self._before, clocks()
+        away = max(now - then for now, then in zip(self._before, before, strict=True)) - period
+        return away if away > SUSPEND_THRESHOLD_S else 0.0
+
+
+log = structlog.get_logger()
+
+REFRESH_INTERVAL_S = 3.0
+"""Seconds between checks of the interfaces and of expired records. They send nothing."""
+
+_REANNOUNCE_DELAY_S = 2.5
+"""More than a second after the last response with the old address, which zeroconf may delay by 1.2 s."""
+
+_QUERY_TIMEOUT_MS = 3000
+_QUERY_RETRY_S = 60.0
+"""Seconds until a node that did not respond is queried again. Its announcements are always received."""
+
+_MAX_ENTRIES = 1000
+"""Limit against floods of records."""
+
+_MAX_QUERIES = 32
+"""Concurrent queries. The others wait for the next check."""
+
+
+class ZeroconfDiscovery:
+    """Implement `Discovery`. `bind`: the API's address; `::` uses all interfaces, `0.0.0.0` all with IPv4."""
+
+    def __init__(self, bind: str) -> None:
+        self._bind = bind
+        self._own: NodeInfo | None = None
+        self._interfaces: list[network_interfaces.Interface] = []
+        self._zeroconf: AsyncZeroconf | None = None
+        self._browser: AsyncServiceBrowser | None = None
+        self._info: AsyncServiceInfo | None = None
+        self._entries: dict[str, float] = {}  # loop time of the earliest next query, by name
+        self._nodes: dict[str, NodeInfo] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._announcing: asyncio.Task[None] | None = None
+        self._pending_queries: set[str] = set()
+        self._maintaining: asyncio.Task[None] | None = None
+        self._changing = asyncio.Lock()
+        self._last_warning = ""
+        self._duplicate_ids = DuplicateIds()
+
+    async def start(self, own: NodeInfo) -> None:
+        self._own = own
+        await self._refresh()
+        if self._maintaining is None:
+            self._maintaining = asyncio.create_task(self._maintain(), name="mdns")
+
+    async def listen(self) -> None:
+        """Listen without announcing, for programs that look for a node."""
+        await self._refresh()
+
+    async def update(self, own: NodeInfo) -> None:
+        self._own = own
+        async with self._changing:
+            await self._announce()
+
+    def nodes(self) -> list[NodeInfo]:
+        return sorted(self._nodes.values(), key=lambda nodes: nodes.node_id)
+
+    def query(self) -> None:
+        if self._zeroconf is None or not self._interfaces:
+            return
+        self._zeroconf.zeroconf.async_send(query_all_nodes())
+        for entry in self._entries.keys() - self._nodes.keys():
+            self._entries[entry] = 0.0
+            self._resolve(entry)
+
+    @property
+    def duplicate_ids(self) -> tuple[str, ...]:
+        """`host:port` of the API of every other node that announces this node's id now; empty if none does."""
+        return self._duplicate_ids.api_addresses(asyncio.get_running_loop().time())
+
+    async def stop(self) -> None:
+        if self._maintaining:
+            self._maintaining.cancel()
+            await asyncio.wait({self._maintaining})
+            self._maintaining = None
+        async with self._changing:
+            await self._close()
+
+    async def _maintain(self) -> None:
+        loop, suspension, queried_at = asyncio.get_running_loop(), SuspendDetector(), 0.0
+        while True:
+            await asyncio.sleep(REFRESH_INTERVAL_S)
+            slept = suspension.seconds(REFRESH_INTERVAL_S)
+            if slept:
+                log.info("resumed from suspend", seconds=round(slept))
+            await self._refresh(query_all=slept > 0)
+            if self._zeroconf and self._own and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
+                queried_at = loop.time()
+                self._zeroconf.zeroconf.async_send(query_own_id(self._own.node_id))
+
+    async def _refresh(self, *, query_all: bool = False) -> None:
+        """Open the sockets if the network is up now, follow interface changes, and query silent nodes, or all of them."""
+        async with self._changing:
+            try:
+                interfaces = network_interfaces.usable(
+                    self._bind, await asyncio.to_thread(network_interfaces.list_interfaces)
+                )
+                if query_all and self._zeroconf:
+                    self._recheck(self._zeroconf.zeroconf)
+                if self._zeroconf is None:
+                    await self._open(interfaces)
+                elif interfaces != self._interfaces or query_all:
+                    await self._follow(self._zeroconf, interfaces)
+            except (OSError, RuntimeError, ValueError, Error) as error:
+                reason = str(error) or type(error).__name__
+                if reason != self._last_warning:  # once for each reason, not every few seconds
+                    self._last_warning = reason
+                    log.warning("multicast unavailable", reason=reason, hint="use --join")
+        for entry in list(self._entries):
+            self._resolve(entry)
+
+    async def _open(self, interfaces: list[network_interfaces.Interface]) -> None:
+        self._require_any(interfaces)
+        self._zeroconf = AsyncZeroconf(interfaces=network_interfaces.sending_interfaces(interfaces))
+        try:
+            await self._zeroconf.zeroconf.async_wait_for_start()
+            if not self._zeroconf.zeroconf.engine.senders:
+                raise OSError("no interface supports multicast")
+            await self._browse(self._zeroconf)
+        except (OSError, RuntimeError, Error):
+            await self._close()
+            raise
+        self._interfaces = interfaces
+        await self._announce()
+        self._last_warning = ""
+        log.info("listening for other nodes", addresses=[str(i.ip) for i in interfaces])
+
+    async def _follow(self, zeroconf: AsyncZeroconf, interfaces: list[network_interfaces.Interface]) -> None:
+        """Switch to the current interfaces, and query for nodes on new links."""
+        before, self._interfaces = self._interfaces, interfaces
+        try:
+            await self._announce()  # first, because zeroconf announces on a new interface at once
+            await zeroconf.async_update_interfaces(network_interfaces.sending_interfaces(interfaces))
+            self._require_any(interfaces)
+            self._keep(self._reannounce())
+            await self._browse(zeroconf)
+            for entry in self._entries:
+                self._entries[entry] = 0.0
+        except (OSError, RuntimeError, ValueError, Error):
+            self._interfaces = before if interfaces else interfaces  # to be tried again
+            raise
+        self._last_warning = ""
+        if interfaces != before:
+            log.info("listening for other nodes", addresses=[str(i.ip) for i in interfaces])
+
+    async def _reannounce(self) -> None:
+        """Announce again: others don't flush records that they received less than a second before (RFC 6762 section 10.2)."""
+        await asyncio.sleep(_REANNOUNCE_DELAY_S)
+        async with self._changing:
+            await self._announce()
+
+    def _require_any(self, interfaces: list[network_interfaces.Interface]) -> None:
+        if not interfaces:
+            raise OSError(f"no active interface supports multicast on {self._bind}")
+
+    async def _browse(self, zeroconf: AsyncZeroconf) -> None:
+        """Query for nodes now, and listen from then on."""
+        if self._browser:
+            await self._browser.async_cancel()
+        # QM, because the response to a QU query is unicast to port 5353. If several programs share this port (other
+        # nodes, avahi), only one gets it, and usually the wrong one.
+        self._browser = AsyncServiceBrowser(
+            zeroconf.zeroconf, SERVICE, handlers=[self._on_change], question_type=DNSQuestionType.QM
+        )
+
+    def _recheck(self, zeroconf: Zeroconf) -> None:
+        """Drop cached records, which may be outdated, and query again. Nodes that don't respond are removed."""
+        for entry in self._entries:
+            self._entries[entry] = 0.0
+            info = _info(entry)
+            if info is None:
+                continue
+            info.load_from_cache(zeroconf)
+            for name in (entry, info.server):
+                zeroconf.cache.async_remove_records(zeroconf.cache.async_entries_with_name(name) if name else [])
+
+    async def _announce(self) -> None:
+        """Publish the entry, or what changed about it."""
+        if self._zeroconf is None or self._own is None or not self._interfaces:
+            return
+        addresses = list(dict.fromkeys(str(i.ip) for i in self._interfaces))
+        try:
+            info = to_service_info(self._own, addresses)
+            self._duplicate_ids.announce(self._own.port, addresses)
+            if self._info is None:
+                text: Awaitable[object] = await self._zeroconf.async_register_service(info, cooperating_responders=True)
+            else:
+                text = await self._zeroconf.async_update_service(info)
+            self._info = info
+            if self._announcing:  # zeroconf repeats announcements, and the pending one is outdated
+                self._announcing.cancel()
+            self._announcing = self._keep(_through(text))
+        except (OSError, Error, InvalidInput, ValueError) as error:
+            log.warning("mDNS announcement failed", reason=str(error) or type(error).__name__)
+
+    async def _close(self) -> None:
+        """Send a goodbye and close the sockets. Idempotent."""
+        zeroconf, self._zeroconf = self._zeroconf, None
+        browser, self._browser = self._browser, None
+        self._info = None
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._entries.clear()
+        self._nodes.clear()
+        if zeroconf is None:
+            return
+        try:
+            if browser:
+                await browser.async_cancel()
+            await zeroconf.async_close()
+        except (OSError, Error) as error:
+            log.debug("mdns did not close cleanly", reason=str(error))
+
+    def _on_change(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
+        if state_change is ServiceStateChange.Removed:
+            self._entries.pop(name, None)
+            if self._is_mine(name) and self._own:  # a duplicate's goodbye makes others think that we are gone
+                self._keep(self.update(self._own))
+            self._forget(name)
+            return
+        if name not in self._entries and len(self._entries) >= _MAX_ENTRIES:
+            log.debug("too many entries", ignored=name)
+            silent = next((entry for entry in self._entries if entry not in self._nodes), None)
+            if silent is None:
+                return
+            del self._entries[silent]
+        self._entries.setdefault(name, 0.0)
+        self._resolve(name)
+
+    def _resolve(self, entry: str) -> None:
+        """Read a service from zeroconf's cache, or query for it."""
+        if self._zeroconf is None:
+            return
+        info = _info(entry)
+        if info is None:
+            log.debug("entry ignored", entry=entry)
+        elif info.load_from_cache(self._zeroconf.zeroconf):
+            self._take(info)
+        elif (
+            entry not in self._pending_queries
+            and len(self._pending_queries) < _MAX_QUERIES
+            and self._entries.get(entry, 0.0) <= asyncio.get_running_loop().time()
+        ):
+            self._pending_queries.add(entry)
+            self._keep(self._query(self._zeroconf.zeroconf, info))
+
+    async def _query(self, zeroconf: Zeroconf, info: AsyncServiceInfo) -> None:
+        try:
+            if await info.async_request(zeroconf, _QUERY_TIMEOUT_MS, DNSQuestionType.QM):
+                self._take(info)
+            else:
+                self._entries[info.name] = asyncio.get_running_loop().time() + _QUERY_RETRY_S
+                self._forget(info.name)
+        except (OSError, Error) as error:
+            log.debug("entry not resolved", entry=info.name, reason=str(error))
+        finally:
+            self._pending_queries.discard(info.name)
+
+    def _is_mine(self, entry: str) -> bool:
+        return self._own is not None and entry.lower() == entry_name(self._own.node_id)
+
+    def _take(self, info: AsyncServiceInfo) -> None:
+        addresses = info.parsed_scoped_addresses()
+        if self._own and self._is_mine(info.name):
+            now = asyncio.get_running_loop().time()
+            self._duplicate_ids.add_seen(self._own.node_id, info.port or 0, addresses, self._interfaces, now)
+            return
+        address = network_interfaces.reachable(addresses, self._interfaces)
+        node = from_txt(info.name, info.properties, info.port, address) if address else None
+        if node is None:
+            log.debug("entry ignored", entry=info.name)
+            self._forget(info.name)
+            return
+        if info.name not in self._nodes:
+            log.info(
+                "node discovered", node=node.node_name, node_id=node.node_id, address=f"{node.address}:{node.port}"
+            )
+        self._nodes[info.name] = node
+
+    def _forget(self, entry: str) -> None:
+        if gone := self._nodes.pop(entry, None):
+            log.info("node disappeared", node=gone.node_name, node_id=gone.node_id)
+
+    def _keep(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+def _info(entry: str) -> AsyncServiceInfo | None:
+    """Return None if the name is not a valid service name."""
+    try:
+        return AsyncServiceInfo(SERVICE, entry)
+    except BadTypeInNameException:
+        return None
+
+
+async def _through(text: Awaitable[object]) -> None:
+    try:
+        await text
+    except (OSError, Error) as error:
+        log.debug("announcement failed", reason=str(error))

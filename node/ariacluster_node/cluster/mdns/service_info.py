@@ -1,0 +1,190 @@
+"""A node's mDNS records: build and parse them; duplicate node ids."""
+
+import re
+from collections.abc import Iterable, Mapping
+
+import structlog
+from zeroconf.asyncio import AsyncServiceInfo
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import host_port
+from ariacluster_node.cluster.mdns.network_interfaces import Interface, reachable
+from ariacluster_node.system.node_info import NodeInfo
+
+SERVICE = "_ariacluster._tcp.local."
+
+TTL_S = 60
+"""Lifetime of the records. A killed node disappears within 70 s."""
+
+_NODE_ID = re.compile(r"[0-9a-f]{16}")
+_TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
+"""Cluster ids and versions."""
+_NUMBER = re.compile(r"[1-9][0-9]{0,14}")
+"""Ports, members, and times, which in milliseconds have 13 digits until the year 2286."""
+
+_MAX_MEMBERS = 10_000
+_LATEST_MS = 10**15 - 1
+
+_MAX_TEXT_BYTES = 200
+"""For names. A TXT string has 255 bytes, and the key is in it (RFC 6763 section 6.1)."""
+
+
+def entry_name(node_id: str) -> str:
+    return f"{node_id}.{SERVICE}"
+
+
+def host(node_id: str) -> str:
+    """Return the name of the host record. Each node has its own, because nodes on one machine may use different addresses."""
+    return f"ariacluster-{node_id}.local."
+
+
+def to_service_info(own: NodeInfo, addresses: list[str]) -> AsyncServiceInfo:
+    """Return the records that announce this node. Raises like `to_txt`."""
+    return AsyncServiceInfo(
+        SERVICE,
+        entry_name(own.node_id),
+        port=own.port,
+        properties=to_txt(own),
+        server=host(own.node_id),
+        parsed_addresses=addresses,
+        host_ttl=TTL_S,
+        other_ttl=TTL_S,
+    )
+
+
+def to_txt(own: NodeInfo) -> dict[str, bytes]:
+    """Return the TXT properties. A long node name is truncated; other long values raise `InvalidInput`."""
+    txt = {
+        "id": own.node_id,
+        "name": own.node_name.encode()[:_MAX_TEXT_BYTES].decode(errors="ignore"),
+        "cluster": own.cluster_name,
+        "cid": own.cluster_id,
+        "ver": own.version,
+        "port": str(own.port),
+    }
+    numbers = {
+        "raft": own.raft_port,
+        "n": own.members,
+        "created": own.created_at,
+        "single": int(own.single_node),
+        "inv": int(own.invited),
+    }
+    for key, number in numbers.items():
+        if number:
+            txt[key] = str(number)
+    if own.recovered_from:
+        txt["recovered"] = own.recovered_from
+    encoded = {key: value.encode() for key, value in txt.items()}
+    if from_txt(entry_name(own.node_id), {k.encode(): v for k, v in encoded.items()}, own.port, own.address) is None:
+        raise InvalidInput(
+            "The node's id, name, cluster, port or version cannot be announced: too long or unprintable."
+        )
+    return encoded
+
+
+def from_txt(entry: str, txt: Mapping[bytes, bytes | None], port: int | None, address: str) -> NodeInfo | None:
+    """Return the node in a TXT record, or None if the record is invalid."""
+    node_id = _text(txt, b"id")
+    node_name, cluster_name = _text(txt, b"name"), _text(txt, b"cluster")
+    cluster_id, version = _text(txt, b"cid"), _text(txt, b"ver")
+    if not node_id or not _NODE_ID.fullmatch(node_id) or entry.lower() != entry_name(node_id).lower():
+        return None
+    if not node_name or not cluster_name or cluster_id is None or version is None:
+        return None
+    if not _TOKEN.fullmatch(cluster_id) or not _TOKEN.fullmatch(version):
+        return None
+    if not port or not 0 < port < 65536 or _text(txt, b"port") != str(port):
+        return None
+    raft_port, members = _number(txt, b"raft", 65535), _number(txt, b"n", _MAX_MEMBERS)
+    created_at, single_node, invited = (
+        _number(txt, b"created", _LATEST_MS),
+        _number(txt, b"single", 1),
+        _number(txt, b"inv", 1),
+    )
+    recovered_from = _text(txt, b"recovered") if b"recovered" in txt else ""
+    if raft_port is None or members is None or created_at is None or single_node is None or invited is None:
+        return None
+    if recovered_from is None or not _TOKEN.fullmatch(recovered_from):
+        return None
+    return NodeInfo(
+        node_id=node_id,
+        node_name=node_name,
+        cluster_name=cluster_name,
+        cluster_id=cluster_id,
+        address=address,
+        port=port,
+        raft_port=raft_port,
+        version=version,
+        members=members,
+        created_at=created_at,
+        single_node=single_node == 1,
+        recovered_from=recovered_from,
+        invited=invited == 1,
+    )
+
+
+def _number(txt: Mapping[bytes, bytes | None], key: bytes, most: int) -> int | None:
+    """Return 0 if the value is missing, and None if it is not a number from 1 to `most`."""
+    if key not in txt:
+        return 0
+    text = _text(txt, key)
+    return int(text) if text and _NUMBER.fullmatch(text) and int(text) <= most else None
+
+
+def _text(txt: Mapping[bytes, bytes | None], key: bytes) -> str | None:
+    """Return None if the value is missing, too long or not printable UTF-8. `key=` is empty; `key` alone is missing."""
+    value = txt.get(key)
+    if value is None or len(value) > _MAX_TEXT_BYTES:
+        return None
+    try:
+        text = value.decode()
+    except UnicodeDecodeError:
+        return None
+    return text if text.isprintable() else None
+
+
+log = structlog.get_logger()
+
+QUERY_INTERVAL_S = 30.0
+"""Seconds between queries for our own id. Without them, a duplicate only announces changes."""
+
+_FORGET_AFTER = 75.0
+"""Seconds: a little more than two unanswered queries."""
+
+
+class DuplicateIds:
+    """Detect other nodes that announce this node's id, and ignore echoes of our own announcements."""
+
+    def __init__(self) -> None:
+        self._announced: set[str] = set()  # every port and address that was ever announced: an echo may be late
+        self._seen: dict[str, float] = {}  # loop time when each `host:port` was last seen
+        self._logged: set[str] = set()
+
+    def announce(self, port: int, addresses: Iterable[str]) -> None:
+        """Record our own addresses. Call this before announcing them."""
+        self._announced |= {str(port), *addresses}
+
+    def add_seen(self, node_id: str, port: int, addresses: Iterable[str], here: list[Interface], now: float) -> None:
+        """Record an announcement with our name. Addresses are in zeroconf's format, with the interface index."""
+        theirs = [address for address in addresses if address.partition("%")[0] not in self._announced]
+        if not theirs and str(port) in self._announced:
+            return
+        address = reachable(theirs or addresses, here)
+        if address is None:
+            return
+        api_address = host_port(address, port)
+        self._seen[api_address] = now
+        if api_address not in self._logged:
+            self._logged.add(api_address)
+            log.warning(
+                "another node announces this node's id",
+                node=node_id,
+                address=api_address,
+                hint="was the data folder copied? Every node needs its own.",
+            )
+
+    def api_addresses(self, now: float) -> tuple[str, ...]:
+        """Return `host:port` of the APIs of recently seen duplicates."""
+        return tuple(
+            sorted(api_address for api_address, seen_at in self._seen.items() if now - seen_at < _FORGET_AFTER)
+        )

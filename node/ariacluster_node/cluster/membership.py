@@ -1,0 +1,358 @@
+"""This node's membership: register, admit other nodes, and keep track of leader and addresses."""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed
+from ariacluster.domain.member import Member, host_port
+from ariacluster.messages import message
+from ariacluster_node.cluster import cluster_choice
+from ariacluster_node.cluster.cluster_choice import successor_proof
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.node_state import NodeStateStore
+from ariacluster_node.raft.interface import ConsensusStatus
+from ariacluster_node.state.commands import Register
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.concurrency import WakeEvent, until_next
+from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+
+log = structlog.get_logger()
+
+POLL_INTERVAL_S = 1.0
+"""Seconds between checks of the nodes on the LAN."""
+
+ADDRESS_INTERVAL_S = 5.0
+"""Seconds between checks of this machine's address."""
+
+RETRY_DELAY_S = 0.5
+"""Seconds between attempts to register."""
+
+
+class LocalNode:
+    """This node as a member. `membership` is None while it isn't in a cluster. `current_address` returns the machine's
+    address; None if it can't change."""
+
+    def __init__(
+        self,
+        member: Member,
+        cluster_name: str,
+        membership: Membership | None,
+        replica: Replica,
+        lan: DiscoveredNodes,
+        state_store: NodeStateStore,
+        *,
+        current_address: Callable[[], Awaitable[str]] | None = None,
+        invited: bool = False,
+    ) -> None:
+        self.member = member
+        self.run_id = secrets.token_hex(8)
+        """Differs for every run of the node."""
+        self.cluster_name = cluster_name
+        self.membership = membership
+        self.leaving = False
+        """Whether this node is about to move its cluster into another one. It admits nobody then."""
+        self._replica = replica
+        self._lan = lan
+        self._state_store = state_store
+        self._save_lock = asyncio.Lock()
+        self._current_address = current_address
+        self._invited = invited
+        self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (table or LAN)
+        self._registered = False
+        self._was_removed = False
+        self._last_leader: str | None = None
+        self._unsaved_reason = ""
+        self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    @property
+    def creates_log(self) -> bool:
+        """Whether this node starts the cluster's log: it knows no other member. Irrelevant if a log exists."""
+        return self.membership is not None and not set(self.membership.peers) - {self.member.id}
+
+    async def save_membership(self, membership: Membership) -> None:
+        """Make this node a member of that cluster, also after a restart."""
+        async with self._save_lock:
+            await self._state_store.save_membership(membership)
+            self.membership = membership
+
+    async def _update_membership(self, **changes: Any) -> None:
+        """Change and save the membership."""
+        async with self._save_lock:
+            assert self.membership is not None
+            now = msgspec.structs.replace(self.membership, **changes)
+            if now != self.membership:
+                await self._state_store.save_membership(now)
+                self.membership = now
+
+    async def register(self) -> None:
+        """Wait until this node has caught up, then add it to the table."""
+        self._registered = False
+        self._known_addresses.clear()
+        changed = WakeEvent()
+        self._replica.consensus.on_change(changed)
+        last_reason = ""
+        while not self._replica.ready:
+            await changed.wait(POLL_INTERVAL_S)
+            if self._replica.status and not self._replica.ready:
+                leads = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
+                last_reason = self._log_once(last_reason, leads)
+        if self.membership is not None:
+            await self._state_store.record_log(self.membership.cluster_id)
+        while not self._is_registered():
+            try:
+                await self._replica.change(Register(self.member))
+            except AriaClusterError as error:
+                last_reason = self._log_once(last_reason, error.detail)
+                await asyncio.sleep(RETRY_DELAY_S)
+        self._registered = True
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether this node isn't a member yet, or the cluster still lacks the third voter to survive a failure."""
+        status, members = self._replica.status, self._replica.table.members
+        if status is None or self.member.id not in members:
+            return not self._registered
+        return (
+            len(status.voters)
+            < 3
+            <= sum(not (member.lost_since or member.vote_released) for member in members.values())
+        )
+
+    def _is_registered(self) -> bool:
+        known = self._replica.table.members.get(self.member.id)
+        return known is not None and known == self.member.registered(known)
+
+    @staticmethod
+    def _log_once(last_reason: str, reason: str) -> str:
+        if last_reason != reason:
+            log.info("join pending", reason=reason)
+        return reason
+
+    # -- admit nodes ----------------------------------------------------------------------------------------------
+
+    async def admit(self, join_request: JoinRequest) -> Membership:
+        """Return what a node needs to join; it then connects as a learner. An open cluster admits every node that asks for it
+        by name."""
+        if self.membership is None:
+            raise NotReady("cluster.not_joined")
+        if join_request.cluster_name != self.cluster_name:
+            raise Conflict(
+                message("join.other_name", name=self.cluster_name),
+                field="cluster_name",
+            )
+        if self.leaving or self._replica.table.successor is not None:
+            raise NotReady("cluster.merging")
+        if join_request.command_version < self._replica.table.command_version:
+            raise Conflict(
+                message(
+                    "join.too_old",
+                    version=join_request.version,
+                    node=join_request.node_name,
+                    needed=self._replica.table.command_version,
+                ),
+                field="version",
+            )
+        here = join_request.from_cluster and join_request.from_cluster in {
+            self.membership.recovered_from,
+            *self._replica.table.merged_clusters,
+        }
+        if join_request.from_cluster and not self._replica.ready:
+            raise NotReady("cluster.catching_up")
+        if join_request.disconnected and not here:
+            raise Conflict(
+                "join.not_successor",
+                field="from_cluster",
+            )
+        if self._is_known_id(join_request.node_id) and not here:
+            # Members remember their cluster and don't ask. This node has a copy of a member's data folder, or has lost
+            # its log and with it its votes.
+            raise Conflict(
+                message("join.duplicate_id", id=join_request.node_id),
+                field="node_id",
+            )
+        if self.membership.single_node:  # save that it no longer is, before the other node gets the key
+            if better := cluster_choice.cluster_to_join(self.announcement(), self._lan.nodes()):
+                raise NotReady(message("join.redirect", node=better.nodes[0].node_name))
+            await self._update_membership(single_node=False)
+        key = self.membership.former.get(join_request.from_cluster)
+        return msgspec.structs.replace(
+            self.membership,
+            former={},
+            proof=successor_proof(key, join_request.from_cluster, self.membership.cluster_id) if key else "",
+            peers={**self.membership.peers, self.member.id: self.member.raft_address},
+            api_addresses={**self.membership.api_addresses, self.member.id: self.member.api_address},
+        )
+
+    def _is_known_id(self, node: str) -> bool:
+        status = self._replica.status
+        if node == self.member.id or node in self._replica.table.members:
+            return True
+        if status is None:
+            return False
+        here = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
+        return node in status.voters or node in here
+
+    # -- leader and addresses -------------------------------------------------------------------------------------
+
+    def leader(self) -> Member | None:
+        """Return the leader, as far as this node knows."""
+        status = self._replica.status
+        return self._replica.table.members.get(status.leader) if status and status.leader else None
+
+    def require_lead(self) -> int:
+        """Return the term in which this node leads. Raises `NoLeader` if it doesn't."""
+        status = self._replica.status
+        if status is None or not self._replica.is_active_leader:
+            raise NoLeader("raft.not_leader")
+        return status.term
+
+    def role(self, member: Member) -> str:
+        """Return `leader`, `voter` or `learner`, as far as this node knows."""
+        status = self._replica.status
+        if status is None or member.id not in status.voters:
+            return "learner"
+        return "leader" if status.leader == member.id else "voter"
+
+    def announcement(self) -> NodeInfo:
+        """Describe this node to others."""
+        kept = self.membership
+        return NodeInfo(
+            node_id=self.member.id,
+            node_name=self.member.name,
+            cluster_name=self.cluster_name,
+            cluster_id=kept.cluster_id if kept else "",
+            address=self.member.address,
+            port=self.member.port,
+            raft_port=int(self.member.raft_address.rpartition(":")[2]),
+            version=self.member.version,
+            members=max(1, len(self._replica.table.members)) if kept else 0,
+            created_at=kept.created_at if kept else 0,
+            single_node=kept is not None and kept.single_node and not self._replica.table.tasks,
+            recovered_from=kept.recovered_from if kept else "",
+            invited=self._invited and kept is None,
+            run_id=self.run_id,
+        )
+
+    def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:
+        """Store what another node says about itself. Return this node, then those it knows, the cluster's members last."""
+        known = self._lan.nodes()
+        self._lan.add(other, itself=True)
+        members = [
+            NodeInfo(
+                node_id=member.id,
+                node_name=member.name,
+                cluster_name=self.cluster_name,
+                cluster_id=self.membership.cluster_id if self.membership else "",
+                address=member.address,
+                port=member.port,
+            )
+            for member in self._replica.table.members.values()
+            if member.id != self.member.id
+        ]
+        return [self.announcement(), *known, *members]
+
+    async def run(self) -> None:
+        """Watch leader, members and addresses until cancelled."""
+        self._replica.consensus.on_change(self._wake)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._watch_cluster())
+            if self._current_address is not None:
+                group.create_task(self._watch_address(self._current_address))
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None or applied.members_changed:
+            self._wake()
+
+    async def _watch_cluster(self) -> None:
+        while True:
+            status = self._replica.status
+            if status is not None:
+                self._log_leader(status)
+                self._connect_peers()
+                if status.ready:
+                    self._log_if_removed()
+                    await self._save_addresses()
+            await self._lan.announce()
+            await self._wake.wait(until_next(POLL_INTERVAL_S))
+
+    def _log_leader(self, status: ConsensusStatus) -> None:
+        if status.leader == self._last_leader:
+            return
+        self._last_leader = status.leader
+        leader = self.leader()
+        if status.leader is None:
+            log.warning("no leader", term=status.term)
+        else:
+            log.info(
+                "leader changed", node=leader.name if leader else status.leader, term=status.term, me=status.is_leader
+            )
+
+    def _connect_peers(self) -> None:
+        """Pass addresses to the consensus. If table and LAN differ, the last change counts."""
+        known_addresses = [(m.id, "table", m.raft_address) for m in self._replica.table.members.values()]
+        if self.membership is not None:
+            own = self.membership.cluster_id
+            known_addresses += [
+                (info.node_id, "lan", info.raft_address)
+                for info in self._lan.nodes()
+                if info.cluster_id == own and info.raft_address
+            ]
+        for node, source, address in known_addresses:
+            if node != self.member.id and self._known_addresses.get((node, source)) != address:
+                self._known_addresses[node, source] = address
+                self._replica.consensus.set_address(node, address)
+
+    def _log_if_removed(self) -> None:
+        removed = self._registered and self.member.id not in self._replica.table.members
+        if removed and not self._was_removed:
+            log.warning("node was removed from the cluster", hint="stop it; it joins again if you restart it")
+        self._was_removed = removed
+
+    async def _save_addresses(self) -> None:
+        members = self._replica.table.members
+        if self.membership is None or self.member.id not in members:
+            return
+        peers = {member.id: member.raft_address for member in members.values()}
+        peers |= {node: where for node, where in self._replica.consensus.addresses().items() if node in members}
+        peers[self.member.id] = self.member.raft_address
+        api_addresses = {member.id: member.api_address for member in members.values()} | {
+            self.member.id: self.member.api_address
+        }
+        changes: dict[str, Any] = {
+            "peers": dict(sorted(peers.items())),
+            "api_addresses": dict(sorted(api_addresses.items())),
+        }
+        if len(members) > 1:
+            changes["single_node"] = False
+        try:
+            await self._update_membership(**changes)
+        except StartFailed as error:
+            # Addresses are only needed at the next start, and the saved ones may still work then.
+            if self._unsaved_reason != error.detail:
+                self._unsaved_reason = error.detail
+                log.warning("peer addresses not saved", reason=error.detail)
+
+    async def _watch_address(self, current_address: Callable[[], Awaitable[str]]) -> None:
+        """Publish a new address of this machine: DHCP can change it at any time."""
+        while True:
+            await asyncio.sleep(until_next(ADDRESS_INTERVAL_S))
+            address = await current_address()
+            if address != self.member.address:
+                log.info("address changed", before=self.member.address, now=address)
+                port = int(self.member.raft_address.rpartition(":")[2])
+                self.member = msgspec.structs.replace(
+                    self.member, address=address, raft_address=host_port(address, port)
+                )
+                self._wake()
+            if self._registered and not self._was_removed and not self._is_registered():
+                try:
+                    await self._replica.change(Register(self.member))
+                except AriaClusterError as error:
+                    log.info("new address not registered", reason=error.detail)

@@ -1,0 +1,402 @@
+"""Move this node into another cluster with all its state, while its downloads continue.
+
+There are four reasons to move: a new node that is alone finds another cluster of its name; a user merges two clusters; a user
+recovers a cluster that lost its majority (`recover`), as a new cluster; the other members of that one come back.
+`wait_for_merge` returns the target, and `switch_to` moves:
+
+1. The consensus of the old cluster is stopped, so its table doesn't change any more.
+2. The table is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
+3. The consensus of the new cluster starts, and the saved rows are proposed there (`domain.state_merge`).
+
+After a crash, the node is in the old cluster before the second write, and continues with step 3 after it. The worker waits
+until the import is done, because its tasks aren't in the new table yet.
+"""
+
+import asyncio
+import hmac
+from itertools import islice
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
+from ariacluster.messages import message
+from ariacluster_node.cluster import cluster_choice as rules
+from ariacluster_node.cluster.bootstrap import Bootstrap
+from ariacluster_node.cluster.cluster_choice import Join, successor_proof
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_state import NodeStateStore, PendingImport
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.merge import export_commands, without_history
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import until_next
+from ariacluster_node.system.node_info import Membership, NodeInfo
+
+log = structlog.get_logger()
+
+POLL_INTERVAL_S = 1.0
+"""Seconds between checks for other clusters."""
+
+GREET_INTERVAL_S = 10.0
+"""Shorter than the time after which a reported node is forgotten."""
+
+QUERY_INTERVAL_S = 3.0
+"""Seconds between queries of a node that is alone: multicast may start to work."""
+
+MERGE_DELAY_S = 1.5
+"""Seconds between finding another cluster and joining it, in case a better one is found."""
+
+LEADERLESS_S = 5.0
+"""Seconds without a leader until a node looks for its cluster elsewhere."""
+
+DOUBT_S = 15.0
+"""Seconds until a cluster is asked again that couldn't prove to be this one's successor. Another node may be able to."""
+
+MAX_DOUBTED = 1000
+
+RETRY_DELAY_S = 0.5
+"""Seconds between attempts to import the state."""
+
+CHUNK_SIZE = 200
+"""Rows per proposal."""
+
+MERGE_TIMEOUT_S = 20.0
+"""Seconds that a request waits for the move. It continues after that."""
+
+
+class ClusterMerge:
+    """Decides whether this node moves to another cluster, and takes its state there."""
+
+    def __init__(
+        self,
+        local_node: LocalNode,
+        replica: Replica,
+        lan: DiscoveredNodes,
+        bootstrap: Bootstrap,
+        state_store: NodeStateStore,
+        clock: Clock,
+        secrets: CredentialStore,
+    ) -> None:
+        self._local_node = local_node
+        self._replica = replica
+        self._lan = lan
+        self._bootstrap = bootstrap
+        self._greeted_at = float("-inf")
+        self._state_store = state_store
+        self._clock = clock
+        self._secrets = secrets
+        self._target: asyncio.Future[Membership] | None = None
+        self._merged = asyncio.Event()
+        self._others_seen_at: float | None = None
+        self._leaderless_since: float | None = None
+        self._asked_at = float("-inf")
+        self._logged_clusters: frozenset[str] = frozenset()
+        self._doubted: dict[str, float] = {}
+        """Clusters that claimed to be this one's successor without proof, and when."""
+
+    # -- find the target ------------------------------------------------------------------------------------------
+
+    async def wait_for_merge(self) -> Membership:
+        """Wait until this node has to leave its cluster. Return the membership in the next one."""
+        self._target = asyncio.get_running_loop().create_future()
+        self._others_seen_at = self._leaderless_since = None
+        self._local_node.leaving = False
+        while not self._target.done():
+            if (into := await self._find_target()) and not self._target.done():
+                self._target.set_result(into)
+            await asyncio.wait({self._target}, timeout=until_next(POLL_INTERVAL_S))
+        return self._target.result()
+
+    async def _find_target(self) -> Membership | None:
+        status, own = self._replica.status, self._local_node.membership
+        if status is None or own is None:
+            return None
+        if self._replica.table.successor is not None:
+            return self._replica.table.successor
+        self._log_other_clusters()
+        now = self._clock.monotonic()
+        if status.leader is not None:
+            self._leaderless_since = None
+            await self._greet_invited(own, now)
+            if self._replica.is_active_leader and status.missing and now - self._asked_at >= LEADERLESS_S:
+                # The missing nodes may have recovered the cluster, and multicast may not work.
+                self._asked_at = now
+                await self._lan.exchange_nodes(
+                    own.api_addresses[node] for node in status.missing if node in own.api_addresses
+                )
+            return await self._find_better_cluster(own, now)
+        if self._leaderless_since is None:
+            self._leaderless_since = now
+        if now - max(self._leaderless_since, self._asked_at) >= LEADERLESS_S:
+            self._asked_at = now
+            return await self._find_successor(own)
+        return None
+
+    async def _greet_invited(self, own: Membership, now: float) -> None:
+        """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
+        if now - self._greeted_at >= GREET_INTERVAL_S:
+            self._greeted_at = now
+            await self._lan.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
+
+    async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
+        """Look for a better place for a working cluster: its successor, or a larger cluster if this node is alone."""
+        nodes = self._find_nodes()
+        announced = self._local_node.announcement()
+        if successors := rules.recovered_cluster(announced, nodes):
+            if self._replica.is_active_leader and (into := await self._join_successor(successors, own)):
+                log.info("merging into recovered cluster", cluster=into.cluster_id)
+                await self._propose_merge(into)
+            return None
+        if not announced.single_node:
+            self._others_seen_at = None
+            return None
+        if now - self._asked_at >= QUERY_INTERVAL_S:
+            self._asked_at = now
+            self._lan.query()
+        if not rules.cluster_to_join(announced, nodes):
+            self._others_seen_at = None
+            return None
+        if self._others_seen_at is None:
+            self._others_seen_at = now
+            await self._lan.exchange_nodes(n.api_address for n in nodes if n.cluster_name == own.cluster_name)
+        if now - self._others_seen_at < MERGE_DELAY_S:
+            return None
+        # From here on it admits nobody. If it admitted a node before, it stays.
+        self._local_node.leaving = True
+        better = rules.cluster_to_join(self._local_node.announcement(), self._find_nodes())
+        into = await self._request_join(better, own) if better else None
+        if into is None or not self._local_node.announcement().single_node:
+            self._local_node.leaving = False
+            return None
+        log.info("joining larger cluster", cluster=into.cluster_id)
+        return into
+
+    async def _find_successor(self, own: Membership) -> Membership | None:
+        """Look for the successor of a cluster without a leader: it may have been recovered or merged."""
+        await self._lan.exchange_nodes(
+            api_address for node, api_address in own.api_addresses.items() if node != self._local_node.member.id
+        )
+        self._lan.query()
+        nodes = self._find_nodes()
+        if successors := rules.recovered_cluster(self._local_node.announcement(), nodes):
+            return await self._join_successor(successors, own)
+        for others in rules.other_clusters(self._local_node.announcement(), nodes):
+            if into := await self._join_successor(Join(others), own, disconnected=True):
+                return into
+        return None
+
+    def _find_nodes(self) -> list[NodeInfo]:
+        """Return the nodes on the LAN. False successors of this cluster look like any other cluster."""
+        since = self._clock.monotonic() - DOUBT_S
+        return [
+            msgspec.structs.replace(node, recovered_from="")
+            if self._doubted.get(node.cluster_id, float("-inf")) > since
+            else node
+            for node in self._lan.nodes()
+        ]
+
+    async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
+        """Ask the successor of this cluster to admit this node. Return None unless it proves to be the successor."""
+        answered = False
+        for node in target.nodes:
+            membership = await self._request_join(Join((node,)), own, disconnected=disconnected)
+            if membership is None:
+                continue
+            answered = True
+            expected = successor_proof(own.key, own.cluster_id, membership.cluster_id)
+            if hmac.compare_digest(membership.proof.encode(), expected.encode()):
+                return msgspec.structs.replace(membership, proof="")
+        if answered:
+            self._doubt(target.nodes)
+        return None
+
+    def _doubt(self, nodes: tuple[NodeInfo, ...]) -> None:
+        cluster = nodes[0].cluster_id
+        if cluster not in self._doubted:
+            log.warning(
+                "cluster has no proof that it continues this one",
+                cluster=cluster,
+                nodes=sorted(node.node_name for node in nodes),
+                hint="if it is yours, run `ariacluster cluster merge`",
+            )
+        if len(self._doubted) >= MAX_DOUBTED:
+            self._doubted.clear()
+        self._doubted[cluster] = self._clock.monotonic()
+
+    async def _request_join(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
+        for node in target.nodes:
+            membership = await self._bootstrap.request_join(
+                node.api_address, from_cluster=own.cluster_id, disconnected=disconnected
+            )
+            if membership is not None and membership.cluster_id != own.cluster_id:
+                return membership
+        return None
+
+    async def _propose_merge(self, into: Membership) -> None:
+        """End this cluster's log: every member that applies this moves."""
+        try:
+            await self._replica.change(MergeInto(into))
+        except AriaClusterError as error:
+            log.info("merge delayed", reason=error.detail)
+
+    # -- requests -------------------------------------------------------------------------------------------------
+
+    def other_clusters(self) -> list[tuple[NodeInfo, ...]]:
+        """Return the nodes of each other cluster with this name, the preferred cluster first."""
+        return rules.other_clusters(self._local_node.announcement(), self._find_nodes())
+
+    def find_cluster(self, into: str) -> tuple[NodeInfo, ...]:
+        """Return the nodes of another cluster, given the start of its id; empty if there is only one. Raises `NotFound` or
+        `Conflict`."""
+        found = [nodes for nodes in self.other_clusters() if nodes[0].cluster_id.startswith(into)]
+        if not found:
+            raise NotFound(
+                message("merge.not_found", name=repr(self._local_node.cluster_name)),
+                field="into",
+            )
+        if len(found) > 1:
+            ids = " and ".join(nodes[0].cluster_id for nodes in found)
+            raise Conflict(message("merge.several", n=len(found), ids=ids), field="into")
+        return found[0]
+
+    async def merge(self, into: str) -> None:
+        """Merge this cluster into another one. Returns once this node has moved."""
+        own = self._local_node.membership
+        if own is None or self._target is None:
+            raise NotReady("cluster.not_joined")
+        nodes = self.find_cluster(into)
+        membership = await self._request_join(Join(nodes), own)
+        if membership is None:
+            raise Conflict(message("merge.refused", id=nodes[0].cluster_id))
+        self._merged.clear()
+        await self._replica.change(MergeInto(msgspec.structs.replace(membership, proof="")))
+        await self._wait_until_merged()
+
+    async def recover(self) -> None:
+        """Replace a cluster without a majority by a new one with this node's state. Returns once that is done."""
+        if self._local_node.membership is None or self._target is None or self._target.done():
+            raise NotReady("merge.not_ready")
+        if not self._replica.quorum_lost():
+            raise Conflict("merge.has_majority")
+        into = self._bootstrap.create_membership(recovered_from=self._local_node.membership.cluster_id)
+        log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
+        self._merged.clear()
+        self._target.set_result(into)
+        await self._wait_until_merged()
+
+    async def _wait_until_merged(self) -> None:
+        try:
+            async with asyncio.timeout(MERGE_TIMEOUT_S):
+                await self._merged.wait()
+        except TimeoutError:
+            raise NotReady("merge.in_progress") from None
+
+    def _log_other_clusters(self) -> None:
+        others = {nodes[0].cluster_id: nodes for nodes in self.other_clusters()}
+        for cluster_id in others.keys() - self._logged_clusters:
+            names = sorted(node.node_name for node in others[cluster_id])
+            log.warning(
+                "another cluster with this name found",
+                cluster=cluster_id,
+                nodes=names,
+                hint="nodes without tasks join automatically; otherwise run `ariacluster cluster merge`",
+            )
+        self._logged_clusters = frozenset(others)
+
+    # -- move -----------------------------------------------------------------------------------------------------
+
+    async def switch_to(self, into: Membership) -> None:
+        """Move to the cluster `into`. The consensus must be stopped."""
+        left = self._local_node.membership
+        assert left is not None
+        into = msgspec.structs.replace(into, proof="", former={**left.former, left.cluster_id: left.key})
+        await self._state_store.save_pending_import(await self._export_state(left, into))
+        await self._local_node.save_membership(into)
+        self._replica.import_done = False
+        self._replica.clear()
+        await self._state_store.tidy(into.cluster_id)
+        log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)
+
+    async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
+        """Return this node's state with its secrets encrypted for the new cluster."""
+        table = self._replica.table
+        if (before := await self._state_store.pending_import(left.cluster_id)) is not None:
+            # An earlier import into the cluster that it leaves may not be complete.
+            older = await asyncio.to_thread(log_codec.decode_snapshot, before.chunks)
+            table = await asyncio.to_thread(_combined, table, older, before.source)
+        taken = snapshot.take(table)
+        chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
+        return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
+
+    def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
+        return list(log_codec.encode_snapshot(self._secrets.reencrypt(taken, old, new)))
+
+    async def import_state(self) -> None:
+        """Import the saved state into this cluster, if there is any. This node must be registered."""
+        own = self._local_node.membership
+        pending_import = await self._state_store.pending_import(own.cluster_id) if own else None
+        if pending_import is not None:
+            table = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
+            # After a merge all members bring the same table, so one import is enough. After a recovery they differ.
+            if table.successor is None or not self._replica.table.merged_clusters.get(pending_import.source):
+                await self._import_table(table, pending_import.source)
+            await self._state_store.drop_pending_import()
+            log.info("state imported", tasks=len(table.tasks), source=pending_import.source)
+        self._replica.import_done = True
+        self._merged.set()
+
+    async def _import_table(self, table: ClusterState, of: str) -> None:
+        own = self._local_node.membership
+        commands = export_commands(table, of, recovered=own is not None and own.recovered_from == of)
+        while batch := list(islice(commands, CHUNK_SIZE)):
+            await self._import_commands(batch)
+
+    async def _import_commands(self, commands: list[Command]) -> None:
+        while True:
+            try:
+                outcomes = await self._replica.propose(commands)
+                if any(isinstance(outcome, Refusal) and outcome.code == ClusterMerging.code for outcome in outcomes):
+                    # `wait_for_merge` cancels this.
+                    raise ClusterMerging("cluster.merging")
+                return
+            except InvalidInput as error:  # too large, with its history or together with other rows
+                if len(commands) > 1:
+                    middle = len(commands) // 2
+                    await self._import_commands(commands[:middle])
+                    await self._import_commands(commands[middle:])
+                    return
+                slimmer = [_without_history(command) for command in commands]
+                if slimmer == commands:
+                    log.error("task not imported: too large", what=_name(commands[0]), reason=error.detail)
+                    return
+                commands = slimmer
+            except AriaClusterError as error:
+                log.info("state import delayed", reason=error.detail)
+                await asyncio.sleep(RETRY_DELAY_S)
+
+
+def _combined(table: ClusterState, older: ClusterState, of: str) -> ClusterState:
+    """Return a copy of `table` with the rows of `older`. The copy is open even if `table` was merged: the other members don't
+    bring the rows of `older`, so it must be imported in any case."""
+    both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
+    both.successor = None
+    both.apply(Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, of))))
+    both.recent_proposals.pop("together")
+    return both
+
+
+def _without_history(command: Command) -> Command:
+    return (
+        msgspec.structs.replace(command, row=without_history(command.row))
+        if isinstance(command, ImportTask)
+        else command
+    )
+
+
+def _name(command: Command) -> str:
+    return command.row.id if isinstance(command, ImportTask) else type(command).__name__

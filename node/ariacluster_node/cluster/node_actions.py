@@ -1,0 +1,81 @@
+"""Actions on nodes: drain, set limits, remove."""
+
+import msgspec
+
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
+from ariacluster.domain.member import Member
+from ariacluster.messages import message
+from ariacluster.protocol.requests import NodePatch
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain, Unregister
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+
+
+class NodeActions:
+    """Finds nodes, and changes or removes them."""
+
+    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._clock = clock
+
+    def find(self, name_or_id: str) -> Member:
+        """Return a member by its id or unique name. Raises `NotFound` or `Conflict`."""
+        members = self._replica.table.members
+        if (member := members.get(name_or_id)) is not None:
+            return member
+        found = [m for m in members.values() if m.name == name_or_id]
+        if not found:
+            raise NotFound(message("node_error.unknown", node=name_or_id))
+        if len(found) > 1:
+            ids = [f"{member.id} ({member.api_address})" for member in found]
+            raise Conflict(message("node_error.several", n=len(found), node=name_or_id, ids=ids))
+        return found[0]
+
+    def named(self, name_or_id: str, *, field: str = "node") -> Member:
+        """Like `find`, for a node named in a request body: raises `InvalidInput` if there is none."""
+        try:
+            return self.find(name_or_id)
+        except NotFound as error:
+            raise InvalidInput(error.message, field=field) from None
+
+    async def drain(self, name_or_id: str, finish_within: float) -> Member:
+        """Assign no new tasks to a node, and move those that it doesn't finish within this many seconds."""
+        member = self.find(name_or_id)
+        if member.witness:
+            raise Conflict(message("node_error.witness_drain", node=member.name))
+        await self._replica.change(Drain(member.id, self._clock.now() + round(finish_within * 1000)))
+        return member
+
+    async def undrain(self, name_or_id: str) -> Member:
+        """Assign tasks to a drained node again."""
+        member = self.find(name_or_id)
+        if member.drain_until is not None:
+            await self._replica.change(Undrain(member.id))
+        return member
+
+    async def set_limits(self, name_or_id: str, patch: NodePatch) -> Member:
+        """Change the limits of a node. Fields missing in the patch stay as they are."""
+        member = self.find(name_or_id)
+        if member.witness:
+            raise Conflict(message("node_error.witness_limits", node=member.name))
+        given = {name: getattr(patch, name) for name in patch.__struct_fields__}
+        changes = {name: value for name, value in given.items() if value is not msgspec.UNSET}
+
+        def command() -> SetNodeLimits | None:
+            now = self.find(member.id).limits
+            changed = msgspec.structs.replace(now, **changes)
+            return None if changed == now else SetNodeLimits(member.id, changed, now)
+
+        await self._replica.change_current(command)
+        return member
+
+    async def remove(self, name_or_id: str, *, force: bool) -> Member:
+        """Remove a node from the cluster, with its vote. Its tasks run elsewhere. An online node is removed only by `force`.
+        Needs recent status reports."""
+        member = self.find(name_or_id)
+        if self._node_status.view(member.id).online and not force:
+            raise Conflict(message("node_error.online", node=member.name))
+        await self._replica.change(Unregister(member.id))
+        return member

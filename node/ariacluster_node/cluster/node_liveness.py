@@ -1,0 +1,106 @@
+"""The latest status report of every member, and whether it is online. Not replicated; complete again within a second."""
+
+import msgspec
+
+from ariacluster.domain.member import NodeView, Progress, StatusReport
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.peer_messages import Overview
+from ariacluster_node.state.replica import Replica
+
+OFFLINE_AFTER = 5.0
+"""Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
+
+WATCH_S = 15.0
+"""Seconds for which the leader keeps sending reports after they were last needed."""
+
+
+class NodeStatusTable:
+    """Reports of all nodes: received from them on the leader, forwarded by the leader on the others."""
+
+    def __init__(self, replica: Replica, clock: ClusterClock) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._reports: dict[str, tuple[StatusReport, float]] = {}
+        self._reported_at: dict[str, float] = {}  # last direct report of each node, not forwarded by a leader
+        self._disconnected: set[str] = set()  # nodes that closed their stream to this leader
+        self._leading_since: float | None = None
+        self._watched_at = float("-inf")
+
+    def update(self, report: StatusReport) -> None:
+        """Store a report that a node sent to this one."""
+        now = self._clock.monotonic()
+        self._compare_clock(report, 0.0)
+        self._reports[report.node] = (report, now)
+        self._reported_at[report.node] = now
+        self._disconnected.discard(report.node)
+
+    def disconnected(self, node: str) -> None:
+        """Note that a node closed its stream, so it has stopped: it gets no new tasks until it reports again. Its silence
+        still counts from its last report."""
+        self._disconnected.add(node)
+
+    def update_all(self, overview: Overview) -> None:
+        """Store the reports that the leader forwarded."""
+        now = self._clock.monotonic()
+        for report in overview.nodes:
+            known = self._reports.get(report.report.node)
+            if known is None or known[1] < now - report.age:
+                self._compare_clock(report.report, report.age)
+                self._reports[report.report.node] = (report.report, now - report.age)
+
+    def _compare_clock(self, report: StatusReport, age: float) -> None:
+        if report.clock and report.node != self._replica.node_id:
+            age_ms = round(age * 1000)
+            self._clock.compare(report.node, report.clock + age_ms, report.agreed_time and report.agreed_time + age_ms)
+
+    def reports(self) -> dict[str, tuple[StatusReport, float]]:
+        """Return every member's last report and the time it was received (monotonic, s)."""
+        members = self._replica.table.members
+        return {node: report for node, report in self._reports.items() if node in members}
+
+    def set_leading(self, leads: bool) -> None:
+        """Set whether this node is the leader; call it every round. A new leader counts the silence of all nodes from its
+        start, as it doesn't know their last reports, and considers them offline until they report to it."""
+        if not leads:
+            self._leading_since = None
+            self._disconnected.clear()
+        elif self._leading_since is None:
+            self._leading_since = self._clock.monotonic()
+
+    def views(self) -> list[NodeView]:
+        """Return all members with their reports and silence."""
+        now = self._clock.monotonic()
+        return [self._view(member_id, now) for member_id in self._replica.table.members]
+
+    def view(self, node: str) -> NodeView:
+        return self._view(node, self._clock.monotonic())
+
+    def progress(self, node: str | None, task: str) -> Progress | None:
+        """Return the node's last report on a task. The speed is 0 if the node is offline."""
+        report = self._reports.get(node) if node else None
+        progress = report[0].tasks.get(task) if report else None
+        if progress is None or node is None or not progress.speed or node not in self._replica.table.members:
+            return progress
+        return progress if self.view(node).online else msgspec.structs.replace(progress, speed=0, connections=0)
+
+    def keep_watching(self) -> None:
+        """Keep the leader sending the other nodes' reports for a while."""
+        self._watched_at = self._clock.monotonic()
+
+    @property
+    def is_watched(self) -> bool:
+        return self._clock.monotonic() - self._watched_at < WATCH_S
+
+    def _view(self, node: str, now: float) -> NodeView:
+        report, at = self._reports.get(node, (None, None))
+        silent = None if at is None else now - at
+        online = silent is not None and silent < OFFLINE_AFTER
+        vanished = False
+        if self._leading_since is not None:
+            reported = self._reported_at.get(node, float("-inf")) >= self._leading_since
+            online = online and (node == self._replica.node_id or (reported and node not in self._disconnected))
+            vanished = reported and not online and report is not None and not report.stopping
+            led = now - self._leading_since
+            silent = led if silent is None else min(silent, led)
+        member = self._replica.table.members[node]
+        return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)

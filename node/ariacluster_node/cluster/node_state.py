@@ -1,0 +1,297 @@
+"""The node's persistent state: its id, its cluster, and data to import after a merge. One node locks the data folder.
+
+`membership.json` names the current cluster. Logs and pending imports of other clusters are leftovers and are removed.
+"""
+
+import asyncio
+import fcntl
+import os
+import secrets
+import shutil
+from pathlib import Path
+from typing import NamedTuple, Protocol, TypeVar
+
+import msgspec
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster_node.storage.safe_paths import write_durably
+from ariacluster_node.system.node_info import Membership
+
+
+class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
+    """State that this node brings from the cluster `source` into the cluster `target` (ids), as chunks of a snapshot."""
+
+    source: str
+    target: str
+    chunks: list[bytes]
+
+
+class Permission(NamedTuple):
+    """A task may use these `servers` (`host:port`) on this machine while its request has the digest `request`."""
+
+    request: str
+    servers: tuple[str, ...]
+
+
+class NodeStateStore(Protocol):
+    """The state of this node on its disk, beside the Raft log. Saved data is durable when a call returns. Raises `StartFailed`
+    with the name of the file that it cannot read or write."""
+
+    async def save_membership(self, membership: Membership) -> None:
+        """Save which cluster this node belongs to. A node changes its cluster with this one step."""
+
+    async def record_log(self, cluster_id: str) -> None:
+        """Record that this node has a log of that cluster, before it can become a voter. If the log is missing later, the node
+        refuses to start."""
+
+    async def save_pending_import(self, pending_import: PendingImport) -> None:
+        """Save state to import. It counts once this node is a member of the target cluster."""
+
+    async def pending_import(self, target: str) -> PendingImport | None:
+        """Return the state that is still to be imported into the cluster `target`."""
+
+    async def drop_pending_import(self) -> None:
+        """Delete the state after its import. Idempotent."""
+
+    async def tidy(self, cluster_id: str) -> None:
+        """Delete the data of all clusters except `cluster_id`."""
+
+
+_PRIVATE_FILE = 0o600
+_PRIVATE_FOLDER = 0o700
+_FORMAT = 3
+"""Version of the data folder's format."""
+
+
+class _Versioned(msgspec.Struct, frozen=True):
+    v: int
+
+
+class _Identity(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = 1
+    node_id: str
+
+
+class _SavedMembership(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    membership: Membership
+
+
+class _LogNote(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    cluster_id: str
+
+
+class _SavedImport(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    pending_import: PendingImport
+
+
+class _SavedPermissions(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    tasks: dict[str, Permission]
+
+
+F = TypeVar("F", _Identity, _SavedMembership, _LogNote, _SavedPermissions)
+
+_LOG_FILES = "log-" + "[0-9]" * 12
+"""Log segments must exist; a snapshot does not contain this node's vote."""
+
+
+class NodeState:
+    """The data folder. `lock` comes first; every failure is a `StartFailed` that names the file and says what to do."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder.absolute()
+        self._lock: int | None = None
+
+    async def lock(self) -> None:
+        """Make the folder (0700 if it is new) and take it for this process until `unlock` or the process ends."""
+        await asyncio.to_thread(self._take)
+
+    async def unlock(self) -> None:
+        """Let another node use the folder. Idempotent."""
+        if self._lock is not None:
+            lock, self._lock = self._lock, None
+            await asyncio.to_thread(os.close, lock)
+
+    async def identity(self) -> str:
+        """Return the node's permanent id, 16 hex digits. The first call creates it."""
+        return await asyncio.to_thread(self._identity)
+
+    async def membership(self) -> Membership | None:
+        """The cluster that was saved last; None on a fresh node."""
+        kept = await asyncio.to_thread(self._load, "membership.json", _SavedMembership)
+        return kept.membership if kept else None
+
+    async def save_membership(self, membership: Membership) -> None:
+        """Remember the cluster; on the disk when this returns."""
+        await asyncio.to_thread(self._save, "membership.json", _SavedMembership(membership=membership))
+
+    async def permissions(self) -> dict[str, Permission]:
+        """Return the permissions for the owner's links to this machine, by task id."""
+        kept = await asyncio.to_thread(self._load, "owner-links.json", _SavedPermissions)
+        return kept.tasks if kept else {}
+
+    async def save_permissions(self, tasks: dict[str, Permission]) -> None:
+        """Replace the permissions; on the disk when this returns."""
+        await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
+
+    async def record_log(self, cluster_id: str) -> None:
+        """Durably record that this node has a log. Call this before it can become a voter."""
+        await asyncio.to_thread(self._note, cluster_id)
+
+    async def check_log(self, membership: Membership | None) -> None:
+        """Raise `StartFailed` if the log or its membership is missing. A node that lost its log could vote twice."""
+        await asyncio.to_thread(self._check, membership)
+
+    def log_folder(self, cluster_id: str) -> Path:
+        """Return the folder of that cluster's log."""
+        return self.folder / "raft" / cluster_id
+
+    async def save_pending_import(self, pending_import: PendingImport) -> None:
+        """Durably save the state to import into another cluster. It applies once that cluster's membership is saved."""
+        await asyncio.to_thread(self._save_pending_import, pending_import)
+
+    async def pending_import(self, target: str) -> PendingImport | None:
+        """Return the state that is still to be imported into that cluster, if any."""
+        return await asyncio.to_thread(self._load_pending_import, target)
+
+    async def drop_pending_import(self) -> None:
+        """Remove the pending import after it was committed. Idempotent."""
+        await asyncio.to_thread(self._drop_pending_import, "")
+
+    async def tidy(self, cluster_id: str) -> None:
+        """Remove the logs of the clusters that this node has left for `cluster_id`, and a pending import meant for another."""
+        await asyncio.to_thread(self._tidy, cluster_id)
+
+    def _note(self, cluster_id: str) -> None:
+        if self._load("log.json", _LogNote) != (note := _LogNote(cluster_id=cluster_id)):
+            self._save("log.json", note)
+
+    def _check(self, membership: Membership | None) -> None:
+        if membership is None:
+            if left := next((self.folder / "raft").glob(f"*/{_LOG_FILES}"), None):
+                raise StartFailed(
+                    f"{left.parent} holds the log of a cluster, but {self.folder / 'membership.json'} is missing. Restore "
+                    "that file, or start with an empty data folder."
+                )
+            return
+        folder = self.log_folder(membership.cluster_id)
+        has_log = any(path.stat().st_size > 0 for path in folder.glob(_LOG_FILES))
+        note = self._load("log.json", _LogNote)
+        if note is not None and note.cluster_id == membership.cluster_id and not has_log:
+            raise StartFailed(
+                f"The log of this node in {folder} is gone, including its vote; it must not come back "
+                "under its old id. Restore the folder, or start with an empty data folder and remove the old node with "
+                "`ariacluster node rm`."
+            )
+
+    def _save_pending_import(self, pending_import: PendingImport) -> None:
+        path = self._pending_import_path(pending_import.target)
+        try:
+            write_durably(path, msgspec.msgpack.encode(_SavedImport(pending_import=pending_import)), mode=_PRIVATE_FILE)
+        except OSError as error:
+            raise StartFailed(f"{path} cannot be written: {error.strerror or error}. Make room.") from error
+
+    def _load_pending_import(self, target: str) -> PendingImport | None:
+        path = self._pending_import_path(target)
+        try:
+            kept = msgspec.msgpack.decode(path.read_bytes(), type=_SavedImport).pending_import
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise StartFailed(f"{path} cannot be read: {error.strerror or error}.") from error
+        except ValueError as error:
+            raise _damaged(path, "not what this program writes") from error
+        return kept if kept.target == target else None
+
+    def _tidy(self, cluster_id: str) -> None:
+        for folder in (self.folder / "raft").glob("*"):
+            if folder.name != cluster_id:
+                shutil.rmtree(folder, ignore_errors=True)
+        self._drop_pending_import(cluster_id)
+
+    def _pending_import_path(self, target: str) -> Path:
+        """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""
+        return self.folder / f"pending-import-{target}"
+
+    def _drop_pending_import(self, except_target: str) -> None:
+        for path in self.folder.glob("pending-import-*"):
+            if path != self._pending_import_path(except_target):
+                path.unlink(missing_ok=True)
+
+    def _take(self) -> None:
+        if self._lock is not None:
+            return
+        path = self.folder / "node.lock"
+        try:
+            if not self.folder.is_dir():
+                self.folder.parent.mkdir(parents=True, exist_ok=True)
+                # Keep the mode of an existing folder; the files in it are private anyway.
+                self.folder.mkdir(mode=_PRIVATE_FOLDER)
+            lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PRIVATE_FILE)
+        except OSError as error:
+            raise StartFailed(
+                f"The data folder {self.folder} cannot be used: {error.strerror or error}. "
+                "Change its permissions or give another folder with --data."
+            ) from error
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.ftruncate(lock, 0)
+            os.pwrite(lock, str(os.getpid()).encode(), 0)
+        except BlockingIOError:
+            pid = os.pread(lock, 20, 0).decode(errors="replace") or "unknown"
+            os.close(lock)
+            raise StartFailed(
+                f"The data folder {self.folder} is in use by another node (pid {pid}). "
+                "Stop that node or give this one its own folder with --data."
+            ) from None
+        except OSError as error:
+            os.close(lock)
+            raise StartFailed(f"The data folder {self.folder} cannot be locked: {error.strerror or error}.") from error
+        self._lock = lock
+
+    def _identity(self) -> str:
+        known = self._load("identity.json", _Identity)
+        if known is None:
+            known = _Identity(node_id=secrets.token_hex(8))
+            self._save("identity.json", known)
+        elif len(known.node_id) != 16 or not set(known.node_id) <= set("0123456789abcdef"):
+            raise _damaged(self.folder / "identity.json", "no node id of 16 hex digits")
+        return known.node_id
+
+    def _load(self, name: str, type: type[F]) -> F | None:
+        path = self.folder / name
+        try:
+            data = path.read_bytes()
+            version = msgspec.json.decode(data, type=_Versioned).v
+            if version > _FORMAT:
+                raise StartFailed(f"{path} was written by a newer Aria Cluster (format {version}); run that one.")
+            if version < _FORMAT and type is not _Identity:
+                raise StartFailed(
+                    f"{path} was written by an older Aria Cluster (format {version}), whose log this one does not read. "
+                    "Start with an empty data folder, or let that version finish its downloads first."
+                )
+            return msgspec.json.decode(data, type=type)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise StartFailed(f"{path} cannot be read: {error.strerror or error}.") from error
+        except ValueError as error:  # includes msgspec's errors
+            raise _damaged(path, "not what this program writes") from error
+
+    def _save(self, name: str, value: _Identity | _SavedMembership | _LogNote | _SavedPermissions) -> None:
+        path = self.folder / name
+        try:
+            write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)
+        except OSError as error:
+            raise StartFailed(
+                f"{path} cannot be written: {error.strerror or error}. Make room or change the permissions."
+            ) from error
+
+
+def _damaged(path: Path, how: str) -> StartFailed:
+    return StartFailed(
+        f"{path} is damaged ({how}). Restore it from a backup, or move the data folder away to start as a new node."
+    )

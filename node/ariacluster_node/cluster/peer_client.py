@@ -1,0 +1,477 @@
+"""HTTP client for the other nodes of the cluster."""
+
+import asyncio
+import io
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import NamedTuple, Protocol, TypeVar
+from urllib.parse import quote, unquote
+
+import aiohttp
+import msgspec
+from aiohttp.connector import Connection
+from yarl import URL
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, PayloadTooLarge, Unavailable, by_code
+from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.messages import message
+from ariacluster.protocol import routes
+from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
+from ariacluster.protocol.problems import error_of_peer
+from ariacluster.protocol.requests import TransferRequest
+from ariacluster.protocol.resources import LiveResource, TaskFilesResource
+from ariacluster_node.cluster import peer_messages
+from ariacluster_node.cluster.peer_messages import (
+    MAX_OVERVIEW,
+    MAX_REPORT,
+    STREAM_REFUSED,
+    Overview,
+    ReportFrame,
+    decode_overview,
+    encode,
+    peer_token,
+)
+from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.peer_addresses import PeerAddresses
+
+
+class ReportStream(Protocol):
+    """A stream of status reports to the leader. One task sends, another one receives."""
+
+    async def send(self, frame: ReportFrame) -> None:
+        """Send a report; returns once the network has room for the next one, not when it has arrived.
+
+        Raises `Unavailable` if the stream has ended, `PayloadTooLarge` above `MAX_REPORT` bytes.
+        """
+
+    async def receive(self) -> Overview:
+        """Wait for the next overview of the leader.
+
+        Raises `NoLeader` if that node no longer leads, `Unavailable` if the connection is lost (noticed within seconds).
+        """
+
+
+class PeerResponse(Protocol):
+    """Response of another node. Header names are case-insensitive."""
+
+    status: int
+    headers: Mapping[str, str]
+
+    def blocks(self) -> AsyncIterator[bytes]:
+        """Yield the body as it arrives. `Unavailable` if the connection is lost."""
+
+
+class FileRange(NamedTuple):
+    """Bytes of a task's file. `file`: its number, from 1."""
+
+    task_id: str
+    file: int
+    offset: int
+    length: int
+
+
+class PeerClient(Protocol):
+    """HTTP client for the other nodes. `api_address` is `host:port` of a node's API.
+
+    Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers.
+    """
+
+    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
+        """Ask a member for the cluster's id, key and addresses."""
+
+    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        """Introduce this node; returns the other node first, then the nodes that it knows."""
+
+    def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
+        """Open a stream of status reports to the leader, for as long as the block runs.
+
+        Entering raises `NoLeader` if that node does not lead, `Forbidden` if this node has another cluster key.
+        """
+
+    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
+        """Fetch what the aria2c of that node reports about a running task."""
+
+    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+        """List the files of a task that are on that node."""
+
+    def request_file(
+        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+    ) -> AbstractAsyncContextManager[PeerResponse]:
+        """Send a request for a file of any size. `path` includes the query. The response may be an error."""
+
+    async def read_file(self, api_address: str, part: FileRange) -> bytes:
+        """Read the first bytes of the range, at least one. `Conflict` if the file has changed since its download."""
+
+    async def file_digest(self, api_address: str, part: FileRange) -> str:
+        """Return the SHA-256 of the range in hex. `NotReady` until the download is completed."""
+
+    async def transfer_leadership(self, api_address: str, node: str) -> None:
+        """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
+
+    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+        """Send an uploaded document; returns once it is on the other node's disk."""
+
+    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+        """Fetch an uploaded document. `NotFound` if the node does not have it."""
+
+    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
+        """List the files of a partial download that attempt number `attempt`, on this node, continues.
+
+        Raises `NotReady` while the other node's aria2c still writes, or while that node has not applied the attempt yet:
+        ask again. `NotFound` if there is nothing to resume.
+        """
+
+    async def read_partial(
+        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
+    ) -> bytes:
+        """Read `length` bytes of `file`, verified with the digest of the block. Errors as `describe_partial`."""
+
+
+T = TypeVar("T")
+
+# All timeouts are in seconds.
+JOIN_TIMEOUT = aiohttp.ClientTimeout(total=3.0)
+NODES_TIMEOUT = aiohttp.ClientTimeout(total=1.0)
+LIST_TIMEOUT = aiohttp.ClientTimeout(total=10.0, sock_connect=2.0)
+LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
+TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
+
+FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.0)
+"""The file of a running download may pause; a node that lost its power does not end the connection."""
+
+FILE_BUFFER = 128 * 1024
+"""Bytes of a file that are read ahead for each reader."""
+
+DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
+"""Long enough for 15 MiB over slow Wi-Fi."""
+
+DESCRIBE_TIMEOUT = aiohttp.ClientTimeout(total=900.0, sock_connect=3.0)
+"""The other node finds the holes of every file before it answers: minutes for a huge torrent on a slow disk."""
+
+BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=60.0, sock_connect=3.0, sock_read=20.0)
+"""A block takes long over a slow uplink; a dead node does not even accept the connection."""
+
+STREAM_TIMEOUT = 2.0
+"""For opening a report stream."""
+
+STREAM_CLOSE_TIMEOUT = aiohttp.ClientWSTimeout(ws_close=0.5)
+
+HEARTBEAT = 3.0
+"""Seconds of silence before the leader is pinged. The stream is lost if no answer comes within half of that."""
+
+MAX_NODES = 1000
+"""Nodes taken from one answer."""
+
+MAX_JSON_BYTES = 16 * 1024 * 1024
+MAX_ERROR_BYTES = 64 * 1024
+
+
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+
+
+class _Response(aiohttp.ClientResponse):
+    """Remembers the IP address that answered, and refuses redirects: `ws_connect` has no option for that."""
+
+    source = ""
+
+    async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+        if connection.transport and (peer := connection.transport.get_extra_info("peername")):
+            self.source = f"{peer[0]}%{peer[3]}" if len(peer) == 4 and peer[3] else peer[0]
+        await super().start(connection)
+        if self.status in REDIRECTS:
+            raise aiohttp.ClientError("a node never redirects")
+        return self
+
+
+class HttpPeerClient:
+    """Implement `PeerClient` over HTTP. `key` is the cluster's key, None until this node belongs to a cluster."""
+
+    def __init__(self, addresses: PeerAddresses | None = None) -> None:
+        self._addresses = addresses or PeerAddresses()
+        self.key: bytes | None = None
+        self._session: aiohttp.ClientSession | None = None
+
+    async def start(self) -> None:
+        # No compression: files rarely compress, and the length of the body is checked. No connection limit: each client
+        # that reads a file through this node holds one, and other requests must not wait for it.
+        connector = aiohttp.TCPConnector(limit=0)
+        # The other node checks the names that browsers use for it; a person may know it under another one.
+        headers = {"Accept-Encoding": "identity", "Host": "localhost"}
+        self._session = aiohttp.ClientSession(
+            connector=connector, headers=headers, response_class=_Response, auto_decompress=False
+        )
+
+    async def stop(self) -> None:
+        if self._session is not None:
+            await self._session.close()
+            self._session = None
+
+    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
+        body, source = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
+        membership = _decode(body, Membership, api_address)
+        # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
+        if contains(LOOPBACK, source):
+            for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
+                self._addresses.accept(source, [address])
+        return membership
+
+    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        body, source = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
+        nodes = _decode(body, list[NodeInfo], api_address)
+        host, _, port = api_address.rpartition(":")
+        # The address that answered is right, whatever the node believes its address to be.
+        nodes[:1] = [
+            msgspec.structs.replace(node, address=host.strip("[]") if ip_of(host) else source, port=int(port))
+            for node in nodes[:1]
+        ]
+        accepted = await asyncio.to_thread(self._addresses.accepted, source, nodes[: 1 + MAX_NODES])
+        if not accepted or accepted[0] is not nodes[0]:
+            raise Unavailable(message("peer.anonymous", address=api_address))
+        return accepted
+
+    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
+        path = routes.TASK_LIVE.format(id=task_id)
+        body, _ = await self._request("GET", api_address, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(body, LiveResource, api_address)
+
+    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+        path = routes.TASK_FILES.format(id=task_id)
+        body, _ = await self._request("GET", api_address, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(body, TaskFilesResource, api_address)
+
+    @asynccontextmanager
+    async def request_file(
+        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+    ) -> AsyncIterator["HttpPeerResponse"]:
+        if self._session is None:
+            raise Unavailable("node_error.stopping")
+        try:
+            response = await self._session.request(
+                method,
+                await self._url(api_address, path),
+                headers={**headers, **self._credentials(api_address)},
+                timeout=FILE_TIMEOUT,
+                read_bufsize=FILE_BUFFER,
+            )
+        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+            raise _no_answer(api_address, error) from None
+        async with response:
+            yield HttpPeerResponse(response, api_address)
+
+    async def read_file(self, api_address: str, part: FileRange) -> bytes:
+        if not (data := await self._get_range(api_address, routes.PEER_FILE, part, part.length)):
+            raise Unavailable(message("peer.empty_block", address=api_address))
+        return data
+
+    async def file_digest(self, api_address: str, part: FileRange) -> str:
+        return _decode(
+            await self._get_range(api_address, routes.PEER_FILE_DIGEST, part, MAX_ERROR_BYTES), str, api_address
+        )
+
+    async def _get_range(self, api_address: str, route: str, part: FileRange, max_bytes: int) -> bytes:
+        path = route.format(id=part.task_id, index=part.file)
+        query = {"offset": str(part.offset), "length": str(part.length)}
+        body, _ = await self._request("GET", api_address, path, query=query, timeout=BLOCK_TIMEOUT, max_bytes=max_bytes)
+        return body
+
+    async def transfer_leadership(self, api_address: str, node: str) -> None:
+        await self._post_json(api_address, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)
+
+    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+        path = routes.PEER_DOCUMENT.format(digest=digest)
+        await self._request("PUT", api_address, path, data=data, timeout=DOCUMENT_TIMEOUT, max_bytes=0)
+
+    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+        path = routes.PEER_DOCUMENT.format(digest=digest)
+        data, _ = await self._request("GET", api_address, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
+        if len(data) > MAX_DOCUMENT:
+            raise Unavailable(message("peer.large_document", address=api_address, most=MAX_DOCUMENT))
+        return data
+
+    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
+        body, _ = await self._request(
+            "GET",
+            api_address,
+            routes.PEER_PARTIAL.format(id=task_id),
+            query={"attempt": str(attempt)},
+            timeout=DESCRIBE_TIMEOUT,
+            max_bytes=peer_messages.MAX_PARTIAL,
+        )
+        try:
+            return await asyncio.to_thread(peer_messages.decode_partial, body)
+        except AriaClusterError as error:
+            raise Unavailable(message("peer.invalid_response", address=api_address, error=error.message)) from None
+
+    async def read_partial(
+        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
+    ) -> bytes:
+        data, response = await self._request(
+            "GET",
+            api_address,
+            routes.PEER_PARTIAL_DATA.format(id=task_id),
+            query={"attempt": str(attempt), "path": file.path, "offset": str(offset), "length": str(length)},
+            timeout=BLOCK_TIMEOUT,
+            max_bytes=length,
+        )
+        digest = response.headers.get(routes.BLOCK_DIGEST, "")
+        if len(data) != length or await asyncio.to_thread(peer_messages.block_digest, data) != digest:
+            raise Unavailable(message("peer.damaged_block", path=file.path, address=api_address))
+        return data
+
+    @asynccontextmanager
+    async def report_stream(self, api_address: str) -> AsyncIterator["HttpReportStream"]:
+        if self._session is None:
+            raise Unavailable("node_error.stopping")
+        try:
+            async with asyncio.timeout(STREAM_TIMEOUT):
+                socket = await self._session.ws_connect(
+                    await self._url(api_address, routes.PEER_REPORTS),
+                    headers=self._credentials(api_address),
+                    heartbeat=HEARTBEAT,
+                    max_msg_size=MAX_OVERVIEW,
+                    timeout=STREAM_CLOSE_TIMEOUT,
+                )
+        except aiohttp.WSServerHandshakeError as error:
+            code = error.headers.get(routes.PROBLEM_CODE) if error.headers else None
+            refusal = by_code(code) if code else Unavailable
+            raise refusal(message("peer.reports_refused", address=api_address, status=error.status)) from None
+        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+            raise _no_answer(api_address, error) from None
+        try:
+            yield HttpReportStream(socket, api_address)
+        finally:
+            await socket.close()
+
+    async def _url(self, api_address: str, target: str) -> URL:
+        """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
+        host, port = await self._addresses.check(api_address)
+        path, _, query = target.partition("?")
+        if ".." in unquote(path).split("/"):  # ids in the path come from the log
+            raise ValueError("invalid path")
+        authority = URL.build(scheme="http", host=host, port=port).raw_authority
+        return URL.build(scheme="http", authority=authority, path=path, query_string=query, encoded=True)
+
+    def _credentials(self, api_address: str) -> dict[str, str]:
+        return {} if self.key is None else {routes.PEER_KEY: peer_token(self.key, api_address)}
+
+    async def _post_json(
+        self, api_address: str, path: str, content: msgspec.Struct, timeout: aiohttp.ClientTimeout
+    ) -> tuple[bytes, str]:
+        """Return the body and the IP address that answered."""
+        body, response = await self._request(
+            "POST",
+            api_address,
+            path,
+            data=msgspec.json.encode(content),
+            content_type="application/json",
+            timeout=timeout,
+            max_bytes=MAX_JSON_BYTES,
+        )
+        assert isinstance(response, _Response)
+        return body, response.source
+
+    async def _request(
+        self,
+        method: str,
+        api_address: str,
+        path: str,
+        *,
+        timeout: aiohttp.ClientTimeout,
+        max_bytes: int,
+        query: Mapping[str, str] | None = None,
+        data: bytes | None = None,
+        content_type: str = "application/octet-stream",
+    ) -> tuple[bytes, aiohttp.ClientResponse]:
+        """Return the body, cut one byte after `max_bytes`, and the response.
+
+        Raises the error that the other node answered, or `Unavailable` if it does not answer.
+        """
+        if self._session is None:
+            raise Unavailable("node_error.stopping")
+        headers = self._credentials(api_address)
+        if data is not None:
+            headers["Content-Type"] = content_type
+        try:
+            async with self._session.request(
+                method,
+                await self._url(api_address, quote(path)),
+                params=query,
+                data=None
+                if data is None
+                else io.BytesIO(data),  # sent in chunks, so a large body does not block the loop
+                headers=headers,
+                timeout=timeout,
+            ) as response:
+                if response.status != 200:
+                    raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
+                return await _read(response, max_bytes + 1), response
+        except AriaClusterError:
+            raise
+        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+            raise _no_answer(api_address, error) from None
+
+
+class HttpPeerResponse:
+    """Implement `PeerResponse`."""
+
+    def __init__(self, response: aiohttp.ClientResponse, api_address: str) -> None:
+        self.status = response.status
+        self.headers: Mapping[str, str] = response.headers
+        self._response = response
+        self._api_address = api_address
+
+    async def blocks(self) -> AsyncIterator[bytes]:
+        try:
+            async for block in self._response.content.iter_any():
+                yield block
+        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            raise _no_answer(self._api_address, error) from None
+
+
+class HttpReportStream:
+    """Implement `ReportStream` over a WebSocket."""
+
+    def __init__(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
+        self._socket = socket
+        self._leader = leader
+
+    async def send(self, frame: ReportFrame) -> None:
+        data = encode(frame)
+        if len(data) > MAX_REPORT:
+            raise PayloadTooLarge(message("peer.large_report", n=len(data), most=MAX_REPORT))
+        try:
+            await self._socket.send_bytes(data)
+        except (aiohttp.ClientError, OSError) as error:
+            raise Unavailable(message("peer.stream_ended", address=self._leader, reason=error)) from None
+
+    async def receive(self) -> Overview:
+        frame = await self._socket.receive()
+        if frame.type is aiohttp.WSMsgType.BINARY:
+            try:
+                return decode_overview(frame.data)
+            except InvalidInput as error:
+                raise Unavailable(message("peer.invalid_response", address=self._leader, error=error.message)) from None
+        if frame.type is aiohttp.WSMsgType.CLOSE and frame.data == STREAM_REFUSED and frame.extra:
+            raise by_code(frame.extra)(message("peer.stream_ended", address=self._leader, reason=frame.extra))
+        raise Unavailable(message("peer.stream_ended", address=self._leader, reason=frame.type.name.lower()))
+
+
+def _decode(body: bytes, type_: type[T], api_address: str) -> T:
+    try:
+        return msgspec.json.decode(body, type=type_)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Unavailable(message("peer.incompatible", address=api_address, error=error)) from None
+
+
+async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
+    """Return the body, or its first `max_bytes`."""
+    parts, left = [], max_bytes
+    while left > 0 and (part := await response.content.read(left)):
+        parts.append(part)
+        left -= len(part)
+    return b"".join(parts)
+
+
+def _no_answer(api_address: str, error: Exception) -> Unavailable:
+    return Unavailable(message("peer.unreachable", address=api_address, error=str(error) or "client.timed_out"))

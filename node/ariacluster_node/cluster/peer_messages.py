@@ -1,0 +1,93 @@
+"""Messages between nodes outside the log: status reports, the leader's overview, and descriptions of partial downloads."""
+
+import hashlib
+import hmac
+from typing import TypeVar
+
+import msgspec
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import StatusReport
+from ariacluster.messages import message
+from ariacluster_node.storage.interface import Partial
+
+Frame = TypeVar("Frame", bound=msgspec.Struct)
+
+MAX_REPORT = 4 * 1024 * 1024
+"""Bytes of a report; enough for 30,000 downloads."""
+
+MAX_OVERVIEW = 16 * 1024 * 1024
+"""Bytes of an overview; far more than 64 busy nodes need."""
+
+MAX_PARTIAL = 16 * 1024 * 1024
+"""Bytes of a `Partial`; enough for a torrent of 10,000 files with a hundred holes each."""
+
+STREAM_REFUSED = 4000
+"""WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
+
+
+class ReportFrame(msgspec.Struct, frozen=True, array_like=True):
+    """Sent to the leader once a second. `watching`: request an overview in return."""
+
+    report: StatusReport
+    watching: bool = False
+
+
+class ReceivedReport(msgspec.Struct, frozen=True, array_like=True):
+    """A report and its age in seconds."""
+
+    report: StatusReport
+    age: float
+
+
+class Overview(msgspec.Struct, frozen=True, array_like=True):
+    """Latest reports of all other nodes, sent by the leader on request. `speed_share`: the node's part of the cluster's speed
+    limit in bytes/s; 0: none."""
+
+    nodes: tuple[ReceivedReport, ...]
+    speed_share: int = 0
+
+
+_encoder = msgspec.msgpack.Encoder()
+_reports = msgspec.msgpack.Decoder(ReportFrame)
+_overviews = msgspec.msgpack.Decoder(Overview)
+_partials = msgspec.msgpack.Decoder(Partial)
+
+
+def encode(frame: ReportFrame | Overview | Partial) -> bytes:
+    return _encoder.encode(frame)
+
+
+def decode_report(data: bytes) -> ReportFrame:
+    """Raise `InvalidInput` if the frame is malformed."""
+    return _decode(_reports, data)
+
+
+def decode_overview(data: bytes) -> Overview:
+    """Raise `InvalidInput` if the frame is malformed."""
+    return _decode(_overviews, data)
+
+
+def decode_partial(data: bytes) -> Partial:
+    """Raise `InvalidInput` if the data is malformed."""
+    return _decode(_partials, data)
+
+
+def _decode(decoder: "msgspec.msgpack.Decoder[Frame]", data: bytes) -> Frame:
+    try:
+        return decoder.decode(data)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise InvalidInput(message("peer.not_decodable", error=error)) from None
+
+
+def peer_token(key: bytes, address: str) -> str:
+    """Return a token that proves knowledge of the cluster key to the node at `address` (`IP:PORT`). It is worthless anywhere
+    else, so a stranger who gets one cannot use it."""
+    host, _, port = address.rpartition(":")
+    host = host.strip("[]").partition("%")[0].removeprefix("::ffff:")
+    return hmac.new(key, f"ariacluster peer {host} {port}".encode(), hashlib.sha256).hexdigest()
+
+
+def block_digest(data: bytes) -> str:
+    """Return 16 bytes of BLAKE2b in hex. Takes a few ms per MB: do not call it on the event loop."""
+    return hashlib.blake2b(data, digest_size=16).hexdigest()

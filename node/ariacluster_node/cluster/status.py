@@ -1,0 +1,234 @@
+"""Describe the nodes and the cluster, with its problems, for `/status`, `/nodes` and `/cluster`."""
+
+from collections import defaultdict
+
+from ariacluster.domain.errors import NotReady
+from ariacluster.domain.member import NodeView
+from ariacluster.domain.speed_limit import current_limit, is_slow
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster.messages import message, to_text
+from ariacluster.protocol.resources import (
+    ClusterResource,
+    NamedId,
+    NodeResource,
+    OtherClusterResource,
+    RecoveryResource,
+    StatusResource,
+)
+from ariacluster.time_zones import to_datetime, week_minute
+from ariacluster.units import format_size, format_wait
+from ariacluster_node.cluster.clock import ClusterClock, describe_error
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.serializers import node_resource
+from ariacluster_node.state.state_machine import ApplyResult
+
+UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED))
+"""States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
+
+
+class DrainProgress:
+    """Tracks the partial downloads on each node that continue elsewhere. The first call reads the whole table; later ones
+    use its changes."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._left: defaultdict[str, set[str]] | None = None
+        replica.watch(self._on_applied)
+
+    def left_on(self, node: str) -> set[str]:
+        """Return the ids of the unfinished tasks that have their partial files on `node` but aren't assigned to it."""
+        if self._left is None:
+            table, self._left = self._replica.table, defaultdict(set)
+            for task_id in (task_id for state in UNFINISHED for task_id in table.by_state[state].values()):
+                if where := _left_on(table.tasks[task_id]):
+                    self._left[where].add(task_id)
+        return self._left[node]
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None:
+            self._left = None
+        elif self._left is not None:
+            for before, after in applied.changes:
+                if before is not None and (where := _left_on(before)):
+                    self._left[where].discard(before.id)
+                if after is not None and (where := _left_on(after)):
+                    self._left[where].add(after.id)
+
+
+def _left_on(task: Task) -> str | None:
+    return task.data_node if task.state in UNFINISHED and task.data_node != task.assigned_to else None
+
+
+MAX_LISTED_ORIGINS = 5
+"""Waiting servers listed one by one in the status."""
+
+
+class Overview:
+    """Resources of the cluster and its nodes, from this node's table and the latest status reports."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatusTable,
+        members: NodeActions,
+        local_node: LocalNode,
+        cluster_merge: ClusterMerge,
+        lan: DiscoveredNodes,
+        clock: ClusterClock,
+    ) -> None:
+        self._replica = replica
+        self._drain_progress = DrainProgress(replica)
+        self._node_status = node_status
+        self._members = members
+        self._local_node = local_node
+        self._cluster_merge = cluster_merge
+        self._lan = lan
+        self._clock = clock
+
+    def nodes(self) -> list[NodeResource]:
+        """Return all members, sorted by name."""
+        return [
+            self._node(view) for view in sorted(self._node_status.views(), key=lambda v: (v.member.name, v.member.id))
+        ]
+
+    def node(self, name_or_id: str) -> NodeResource:
+        """Return a member by its id or unique name."""
+        return self._node(self._node_status.view(self._members.find(name_or_id).id))
+
+    def status(self) -> StatusResource:
+        """Return a summary of the cluster and its problems."""
+        table = self._replica.table
+        nodes = self.nodes()
+        problems = [*self._problems(nodes), *self._holds()]
+        online = [node for node in nodes if node.status != "offline"]
+        slots = sum(node.total_slots for node in online)
+        used = sum(min(node.used_slots, node.total_slots) for node in online)
+        minute = week_minute(self._clock.now(), table.settings.time_zone)
+        return StatusResource(
+            node=NamedId(self._local_node.member.id, self._local_node.member.name),
+            cluster=self.cluster(),
+            active_workers=len(online),
+            total_tasks=len(table.tasks),
+            tasks_by_status={state.value: len(table.by_state[state]) for state in TaskState},
+            system_load=round(100 * used / slots, 1) if slots else 0.0,
+            download_speed=sum(node.download_speed for node in nodes),
+            upload_speed=sum(node.upload_speed for node in nodes),
+            version=self._local_node.member.version,
+            problems=[to_text(problem) for problem in problems],
+            problem_codes=problems,
+            revision=status.applied if (status := self._replica.status) else 0,
+            speed_limit=current_limit(table.settings, minute),
+            slow_mode=is_slow(table.settings, minute),
+        )
+
+    def cluster(self) -> ClusterResource:
+        """Return the members, the leader and other clusters on the LAN."""
+        consensus, leader, membership = self._replica.status, self._local_node.leader(), self._local_node.membership
+        return ClusterResource(
+            id=membership.cluster_id if membership else "",
+            name=self._local_node.cluster_name,
+            mode="open",
+            leader=NamedId(leader.id, leader.name) if leader else None,
+            term=consensus.term if consensus else 0,
+            voters=len(consensus.voters) if consensus else 0,
+            members=len(self._replica.table.members),
+            has_quorum=consensus.has_quorum if consensus else False,
+            missing=self._missing(),
+            others=[
+                OtherClusterResource(
+                    id=nodes[0].cluster_id,
+                    members=max(max(info.members for info in nodes), len(nodes)),
+                    nodes=sorted(info.node_name for info in nodes),
+                )
+                for nodes in self._cluster_merge.other_clusters()
+            ],
+        )
+
+    def recovery(self) -> RecoveryResource:
+        """Describe what `cluster recover` on this node would do. Raises `NotReady` while this node isn't in a cluster."""
+        membership = self._local_node.membership
+        if membership is None:
+            raise NotReady("cluster.not_joined")
+        missing = self._missing()
+        names = " and ".join(node.name for node in missing) or "the missing nodes"
+        me = self._local_node.member.name
+        return RecoveryResource(
+            confirm=membership.cluster_id,
+            missing=missing,
+            consequences=[
+                f"A new cluster starts with the {len(self._replica.table.tasks)} tasks that {me} knows.",
+                f"Changes that {names} made and {me} doesn't have are missing until they are back.",
+                "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
+                f"When {names} are back, they join the new cluster automatically and add their data.",
+                "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster "
+                "cluster merge`.",
+            ],
+        )
+
+    def _missing(self) -> list[NamedId]:
+        status = self._replica.status
+        return [NamedId(node, self._replica.table.name_of(node)) for node in (status.missing if status else ())]
+
+    def _problems(self, nodes: list[NodeResource]) -> list[str]:
+        problems = []
+        if lost := self._replica.quorum_lost():
+            problems.append(message("cluster.recover_hint", reason=lost))
+        if self._lan.duplicate_ids:
+            problems.append(message("cluster.duplicate_id", addresses=list(self._lan.duplicate_ids)))
+        for cluster_nodes in self._cluster_merge.other_clusters():
+            names = sorted(info.node_name for info in cluster_nodes)
+            problems.append(message("cluster.other", id=cluster_nodes[0].cluster_id, nodes=names))
+        problems.extend(
+            message("cluster.node_problem", node=node.name, problem=node.problem_code or node.problem)
+            for node in nodes
+            if node.problem and node.status != "offline"
+        )
+        least = self._replica.table.settings.min_free
+        problems.extend(
+            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(least))
+            for node in nodes
+            if node.disk_total
+            and node.disk_free < least
+            and node.status != "offline"
+            and not node.problem
+            and not node.witness
+        )
+        wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
+        for node in nodes:
+            if node.status != "offline" and (error := wrong_clocks.get(node.id)):
+                problems.append(describe_error(node.name, error))
+        versions = sorted({node.version for node in nodes if node.status != "offline"})
+        if len(versions) > 1:
+            problems.append(message("cluster.versions", versions=versions))
+        return problems
+
+    def _holds(self) -> list[str]:
+        """Describe the origin servers that asked for fewer requests."""
+        now = self._clock.now()
+        held = sorted((o.until, name) for name, o in self._replica.table.origins.items() if o.until > now)
+        messages = [
+            message("waiting.throttled", server=name, time=format_wait((until - now) / 1000))
+            for until, name in held[:MAX_LISTED_ORIGINS]
+        ]
+        if more := len(held) - len(messages):
+            messages.append(message("cluster.more_throttled", n=more))
+        return messages
+
+    def _node(self, view: NodeView) -> NodeResource:
+        table, node = self._replica.table, view.member.id
+        waits_for = []
+        if view.member.drain_until is not None:
+            waits_for = [*sorted(self._drain_progress.left_on(node)), *(task.id for task in table.assigned_to(node))]
+        return node_resource(
+            view,
+            settings=table.settings,
+            role=self._local_node.role(view.member),
+            used=table.load_of(node),
+            waits_for=waits_for,
+            now=to_datetime(self._clock.now()),
+        )

@@ -1,0 +1,170 @@
+"""Read and change the cluster settings."""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.settings import (
+    MAX_ORIGIN_CHARS,
+    MAX_ORIGINS,
+    MAX_TARGETS,
+    MAX_TEXT_CHARS,
+    ClusterSettings,
+    SlowMode,
+    Strategy,
+    settings_hash,
+)
+from ariacluster.domain.speed_limit import parse_hours
+from ariacluster.domain.traffic_usage import parse_caps
+from ariacluster.messages import message
+from ariacluster.protocol.requests import SettingsPatch
+from ariacluster.time_zones import find_zone
+from ariacluster_node.events.history_query import parse_kind
+from ariacluster_node.events.notifications import check_target, redact_target
+from ariacluster_node.state import delivery_rules
+from ariacluster_node.state.commands import UpdateSettings
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+
+DEFAULTS = ClusterSettings()
+
+
+class SettingsService:
+    """The cluster settings. The settings of a single node are in its config file."""
+
+    def __init__(self, replica: Replica, secrets: CredentialStore) -> None:
+        self._secrets = secrets
+        self._replica = replica
+
+    def show(self) -> ClusterSettings:
+        """Return the settings without their secrets."""
+        settings = self._replica.table.settings
+        return msgspec.structs.replace(settings, notify=" ".join(map(redact_target, settings.notify_targets)))
+
+    async def change(self, patch: SettingsPatch) -> ClusterSettings:
+        """Change the settings in the patch. Committed when this returns. Raises `InvalidInput`."""
+
+        def command() -> UpdateSettings | None:
+            now = self._replica.table.settings
+            changed = _patched(now, patch, self._secrets)
+            members = self._replica.table.members.values()
+            if changed.deliver_to != now.deliver_to:
+                delivery_rules.check_target(changed.deliver_to, members)
+            if changed.delivery_rules != now.delivery_rules:
+                for rule in delivery_rules.parse_rules(changed.delivery_rules):
+                    delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
+            return None if changed == now else UpdateSettings(changed, settings_hash(now))
+
+        await self._replica.change_current(command)
+        return self.show()
+
+
+def _patched(settings: ClusterSettings, patch: SettingsPatch, secrets: CredentialStore) -> ClusterSettings:
+    """Apply a patch. Missing fields stay as they are; null resets a field to its default."""
+    read: dict[str, Callable[[Any], Any]] = {
+        "strategy": _strategy,
+        "slow_mode": _slow_mode,
+        "slow_hours": _slow_hours,
+        "data_cap": _data_cap,
+        "time_zone": _time_zone,
+        "notify": lambda text: _notify(text, settings.notify_targets, secrets),
+        "notify_on": _notify_on,
+        "origin_limits": lambda limits: _merged(settings.origin_limits, limits),
+    }
+    fields = {}
+    for name in patch.__struct_fields__:
+        if (value := getattr(patch, name)) is not msgspec.UNSET:
+            if isinstance(value, str) and len(value) > MAX_TEXT_CHARS:
+                raise InvalidInput(message("input.long_text", n=MAX_TEXT_CHARS), field=name)
+            fields[name] = getattr(DEFAULTS, name) if value is None else read[name](value) if name in read else value
+    changed = msgspec.structs.replace(settings, **fields)
+    if changed.retry_delay > changed.max_retry_delay:
+        raise InvalidInput(
+            message("input.retry_delay", seconds=f"{changed.retry_delay:g}", most=f"{changed.max_retry_delay:g}"),
+            field="max_retry_delay" if patch.retry_delay is msgspec.UNSET else "retry_delay",
+        )
+    return changed
+
+
+def _strategy(name: str) -> Strategy:
+    try:
+        return Strategy(name)
+    except ValueError:
+        known = ", ".join(strategy.value for strategy in Strategy)
+        raise InvalidInput(message("input.strategy", name=repr(name), valid=known), field="strategy") from None
+
+
+def _slow_mode(mode: str) -> SlowMode:
+    try:
+        return SlowMode(mode)
+    except ValueError:
+        raise InvalidInput(
+            message("input.mode", name=repr(mode), valid=", ".join(SlowMode)), field="slow_mode"
+        ) from None
+
+
+def _slow_hours(text: str) -> str:
+    parse_hours(text)
+    return text
+
+
+def _data_cap(text: str) -> str:
+    parse_caps(text)
+    return text
+
+
+def _time_zone(name: str) -> str:
+    if name and find_zone(name) is None:
+        raise InvalidInput(message("input.time_zone", text=name), field="time_zone")
+    return name
+
+
+def _notify(text: str, known: list[str], secrets: CredentialStore) -> str:
+    """Encrypt new targets, and keep those that are given as `show` returns them."""
+    targets = {redact_target(target): target for target in known}
+    for url in set(text.split()) - targets.keys():
+        check_target(url)
+        targets[url] = secrets.encrypt_url(url)
+    chosen = dict.fromkeys(targets[url] for url in text.split())
+    if len(chosen) > MAX_TARGETS:
+        raise InvalidInput(message("input.notify_many", n=MAX_TARGETS), field="notify")
+    return " ".join(chosen)
+
+
+def _notify_on(text: str) -> str:
+    return ",".join(parse_kind(name, field="notify_on") for name in text.replace(",", " ").split())
+
+
+def _merged(limits: Mapping[str, int], changes: Mapping[str, int | None]) -> dict[str, int]:
+    merged = dict(limits)
+    for origin, limit in changes.items():
+        key = _origin(origin)
+        if limit is None:
+            merged.pop(key, None)
+        else:
+            merged[key] = limit
+    if len(merged) > MAX_ORIGINS:
+        raise InvalidInput(
+            message("input.many_servers", most=MAX_ORIGINS),
+            field="origin_limits",
+        )
+    return dict(sorted(merged.items()))
+
+
+def _origin(text: str) -> str:
+    """Normalize `host` or `host:port` like the links of tasks: lower case, IPv6 in brackets."""
+    wrong = InvalidInput("input.server", field=f"origin_limits.{text[:100]}")
+    if not text or len(text) > MAX_ORIGIN_CHARS or not text.isprintable() or set(text) & set("/@?# \\"):
+        raise wrong
+    try:
+        parts = urlsplit(f"//{text}")
+        host, port = parts.hostname, parts.port
+    except ValueError:
+        raise wrong from None
+    if not host or text.endswith(":"):
+        raise wrong
+    name = f"[{host}]" if ":" in host else host
+    return name if port is None else f"{name}:{port}"

@@ -1,0 +1,95 @@
+"""Read and follow the history of events, which is part of the table (`domain.history`)."""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.history import Entry, Kind
+from ariacluster.messages import message
+from ariacluster.protocol.resources import HistoryEntry
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.serializers import history_entry
+from ariacluster_node.state.state_machine import ApplyResult
+
+Watcher = Callable[[Sequence[Entry]], None]
+
+
+class HistoryService:
+    """Reads the history and passes new entries to watchers."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._watchers: list[Watcher] = []
+        self._last_seq = 0
+        replica.watch(self._on_applied)
+
+    @property
+    def newest(self) -> int:
+        """Number of the last entry; 0 if there is none."""
+        return self._replica.table.history.seq
+
+    def query(
+        self,
+        *,
+        task: str | None = None,
+        node: str | None = None,
+        kinds: Sequence[str] = (),
+        before: int | None = None,
+        limit: int = 100,
+    ) -> list[HistoryEntry]:
+        """Return entries, newest first, before number `before`. Filters: start of a task id, id or name of a node, kinds.
+        Raises `InvalidInput` for an unknown kind."""
+        wanted = frozenset(map(parse_kind, kinds))
+        found: list[HistoryEntry] = []
+        row = self._replica.table.tasks.get(task or "")
+        for entry in self._before(before):
+            if len(found) == limit:
+                break
+            shared = row is not None and entry.includes(row)
+            if (
+                (task is None or shared or (entry.task and entry.task.startswith(task)))
+                and (node is None or node in (entry.node, entry.node_name))
+                and (not wanted or entry.kind in wanted)
+            ):
+                found.append(history_entry(entry.about(row) if row and shared else entry))
+        return found
+
+    def since(self, seq: int) -> list[Entry] | None:
+        """Return all entries after number `seq` in order; None if some of them are missing here."""
+        history = self._replica.table.history
+        missing, known = history.seq - seq, len(history.entries)
+        return None if not 0 <= missing <= known else list(islice(history.entries, known - missing, None))
+
+    def watch(self, watcher: Watcher) -> Callable[[], None]:
+        """Call `watcher` with new entries, each once and in order. Call the returned function to stop. After a snapshot, the
+        watcher gets the entries that it missed and that still exist."""
+        self._watchers.append(watcher)
+        return lambda: self._watchers.remove(watcher)
+
+    def _before(self, before: int | None) -> Iterator[Entry]:
+        entries = self._replica.table.history.entries
+        newer = 0 if before is None or not entries else max(0, entries[-1].seq - before + 1)
+        return islice(reversed(entries), newer, None)
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is not None and not applied.events:
+            return
+        seq = self._replica.table.history.seq
+        if applied is not None:
+            changes: Sequence[Entry] = applied.events
+        elif seq < self._last_seq:
+            changes = ()  # another cluster: followers must start again
+        elif (missed := self.since(self._last_seq)) is not None:
+            changes = missed
+        else:
+            changes = tuple(self._replica.table.history.entries)
+        self._last_seq = seq
+        for watcher in list(self._watchers) if changes else ():
+            watcher(changes)
+
+
+def parse_kind(name: str, *, field: str = "kind") -> Kind:
+    try:
+        return Kind(name)
+    except ValueError:
+        raise InvalidInput(message("request.kind", name=repr(name), valid=", ".join(Kind)), field=field) from None

@@ -1,0 +1,134 @@
+"""Send events to webhooks, ntfy and e-mail addresses.
+
+The replicated state has the last event that each target got, so a new leader continues where the old one stopped. The leader
+claims events in the log right before it sends them, and releases them if the target doesn't accept them. So two leaders never
+send the same event, and one is only lost if the leader fails during the request itself.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import takewhile
+from urllib.parse import unquote
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
+from ariacluster.domain.history import Entry
+from ariacluster.messages import message, to_text
+from ariacluster_node.events.notification_sender import NotificationSender, SendMessage
+from ariacluster_node.state.commands import MarkNotified
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.serializers import event_message
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.concurrency import WakeEvent
+
+log = structlog.get_logger()
+
+SCHEMES = ("http", "https", "json", "jsons", "form", "forms", "ntfy", "ntfys", "gotify", "gotifys", "mailto", "mailtos")
+FILE_OPTIONS = ("template", "pgp")
+"""Anybody on the network can set targets. Other services of Apprise, and these options, use files and programs of the node."""
+
+MAX_LINES = 20
+"""Events that one message lists; it counts the others."""
+
+PAUSE_S = 5.0
+"""Seconds between two messages. Events in between share one."""
+
+MAX_RETRY_S = 900.0
+"""The time until the next attempt doubles up to this."""
+
+
+def check_target(url: str) -> None:
+    """Raise `InvalidInput` unless notifications may be sent to this URL."""
+    scheme, _, rest = url.partition("://")
+    options = "" if scheme.startswith("http") else unquote(rest).partition("?")[2].lower()
+    if scheme not in SCHEMES or not rest or rest.startswith("*") or any(name in options for name in FILE_OPTIONS):
+        raise InvalidInput("input.notify", field="notify")
+
+
+def redact_target(target: str) -> str:
+    """Return an encrypted target as users see it, with just enough to tell it from others."""
+    return f"{target.partition('://')[0]}://***{target[-6:]}"
+
+
+class Notifications:
+    """Runs on every node, and sends while the node is the leader."""
+
+    def __init__(self, replica: Replica, secrets: CredentialStore, sender: NotificationSender) -> None:
+        self._replica = replica
+        self._secrets = secrets
+        self._sender = sender
+        self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        retry = PAUSE_S
+        while True:
+            await self._wake.wait(retry, at_least=PAUSE_S)
+            failed = self._replica.is_active_leader and not await self.send_pending()
+            retry = min(2 * retry, MAX_RETRY_S) if failed else PAUSE_S
+
+    async def send_pending(self) -> bool:
+        """Send each target the events that it is missing. Return whether all accepted them."""
+        targets = [target for target in self._replica.table.notified if self._pending(target)]
+        if not targets:
+            return True
+        try:
+            async with self._sender.open() as send:
+                return all([await self._send_events(send, target) for target in targets])
+        except AriaClusterError as error:
+            log.warning("notifications deferred", reason=error.detail)
+            return False
+
+    async def send_test(self) -> None:
+        """Send a message to every target. Raises `Conflict` if there is none, or one doesn't accept it."""
+        targets = self._replica.table.settings.notify_targets
+        if not targets:
+            raise Conflict("notify.no_targets", field="notify")
+        async with self._sender.open() as send:
+            for target in targets:
+                if reason := await self._send(send, target, to_text("notify.test_text")):
+                    raise Conflict(
+                        message("notify.failed", target=redact_target(target), reason=reason), field="notify"
+                    )
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        table = self._replica.table
+        if applied and table.notified and any(entry.kind in table.settings.notify_on for entry in applied.events):
+            self._wake()
+
+    def _pending(self, target: str) -> list[Entry]:
+        table = self._replica.table
+        last, kinds = table.notified.get(target, table.history.seq), table.settings.notify_on.split(",")
+        newer = takewhile(lambda entry: entry.seq > last, reversed(table.history.entries))
+        return [entry for entry in newer if entry.kind in kinds][::-1]
+
+    async def _send_events(self, send: SendMessage, target: str) -> bool:
+        if not (entries := self._pending(target)):
+            return True
+        before, last = self._replica.table.notified[target], entries[-1].seq
+        await self._replica.change(MarkNotified(target, before, last))
+        if reason := await self._send(send, target, _describe(entries)):
+            log.warning("notification failed", target=redact_target(target), reason=to_text(reason))
+            with suppress(Conflict):  # the target was removed meanwhile
+                await self._replica.change(MarkNotified(target, last, before))
+        return not reason
+
+    async def _send(self, send: SendMessage, target: str, text: str) -> str:
+        """Return why the target didn't get the text; empty if it did."""
+        try:
+            url = self._secrets.decrypt_url(target)
+            check_target(url)
+            await send(url, text)
+        except AriaClusterError as error:
+            return error.message
+        return ""
+
+
+def _describe(entries: Sequence[Entry]) -> str:
+    lines = [event_message(entry) for entry in entries[:MAX_LINES]]
+    if more := sum(entry.count for entry in entries[MAX_LINES:]):
+        lines.append(message("notify.more", n=more))
+    return "\n".join(map(to_text, lines))

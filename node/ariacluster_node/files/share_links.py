@@ -1,0 +1,82 @@
+"""Links to the files of a task that work without a login, until they expire or are revoked.
+
+A link is signed with the cluster's key, so every node can check it, and nothing is stored. The signature includes the
+task's `link_revision`: raising that revokes all links of the task.
+"""
+
+import hmac
+import struct
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ariacluster.domain.errors import Conflict, NotFound, NotReady
+from ariacluster.domain.task import Task, TaskState, name_of
+from ariacluster.messages import message
+from ariacluster_node.state.commands import RevokeLinks
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+
+_CONTENT = struct.Struct(">8sII")
+"""Task id, number of the file (0: all), and end in seconds since the epoch."""
+
+_SIGNATURE_BYTES = 16
+
+
+class SharedFiles(NamedTuple):
+    """The files behind a share link. `file`: its number, from 1, or 0 for all files as one archive."""
+
+    task: Task
+    file: int
+
+
+class ShareLinks:
+    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
+
+    def __init__(self, replica: Replica, clock: Clock, key: Callable[[], bytes | None]) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._key = key
+
+    def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
+        """Return a token for a file (0: all files) of a completed task, and its end in ms since the epoch."""
+        if task.state is not TaskState.COMPLETED or task.result is None:
+            raise Conflict(message("file_error.unfinished", name=name_of(task), state=task.state))
+        if file > task.result.file_count:
+            raise NotFound(
+                message("file_error.number", name=name_of(task), index=file, count=task.result.file_count), field="file"
+            )
+        if task.result.file_count == 1:
+            file = 1
+        end = self._clock.now() // 1000 + seconds
+        content = _CONTENT.pack(bytes.fromhex(task.id), file, end)
+        return urlsafe_b64encode(content + self._sign(content, task)).decode().rstrip("="), end * 1000
+
+    def resolve(self, token: str) -> SharedFiles:
+        """Check a token. Raises `NotFound` if it is forged, expired or revoked."""
+        try:
+            data = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4))
+            content, signature = data[: _CONTENT.size], data[_CONTENT.size :]
+            task_id, file, end = _CONTENT.unpack(content)
+        except (ValueError, struct.error):
+            raise _invalid() from None
+        task = self._replica.table.tasks.get(task_id.hex())
+        if task is None or not hmac.compare_digest(signature, self._sign(content, task)):
+            raise _invalid()
+        if end * 1000 <= self._clock.now():
+            raise _invalid()
+        return SharedFiles(task, file)
+
+    async def revoke(self, task: Task) -> None:
+        """Revoke all links to files of the task."""
+        await self._replica.change(RevokeLinks(task.id))
+
+    def _sign(self, content: bytes, task: Task) -> bytes:
+        if (key := self._key()) is None:
+            raise NotReady("file_error.no_cluster")
+        signed = b"share link" + content + task.link_revision.to_bytes(8, "big")
+        return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
+
+
+def _invalid() -> NotFound:
+    return NotFound("file_error.link")

@@ -1,0 +1,276 @@
+"""Files of tasks: which node has them, and reading those on this node."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.task import Result, Task, TaskState, name_of
+from ariacluster.messages import message
+from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
+from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
+from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
+from ariacluster_node.cluster.status import Overview
+from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.serializers import offline_message
+from ariacluster_node.storage.interface import FileStore, FileToZip, OpenFile, PublishedFile
+from ariacluster_node.system.response_budget import fitting
+
+T = TypeVar("T")
+
+WITH_FILES = (TaskState.DOWNLOADING, TaskState.COMPLETED)
+
+BLOCK_BYTES = 256 * 1024
+"""Bytes read at a time. Each reader has one block in memory."""
+
+POLL_INTERVAL_S = 0.5
+"""Seconds between progress checks of a running download, while a reader waits for it."""
+
+
+class FileContent(NamedTuple):
+    """A file to send. `modified`: ns since the epoch, 0 while it is being downloaded. `etag`: changes with the content."""
+
+    name: str
+    length: int
+    modified: int
+    etag: str
+    file: OpenFile
+    wait_for: Callable[[int], Awaitable[int]] | None = None
+    """Wait until the byte at this offset is there; return how many bytes from the start are. None: all of them."""
+    is_changed: bool = False
+    """Whether somebody has changed the file since its download."""
+
+    async def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
+        """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read, or will not be downloaded here."""
+        available = stop if self.wait_for is None else 0
+        while start < stop:
+            if start >= available and self.wait_for is not None:
+                available = await self.wait_for(start)
+            data = await self.file.read(start, min(BLOCK_BYTES, available - start, stop - start))
+            if not data:
+                raise Unavailable(message("file_error.shorter", name=self.name))
+            start += len(data)
+            yield data
+
+
+class ArchiveContent(NamedTuple):
+    """A zip archive to send."""
+
+    name: str
+    length: int
+    blocks: AsyncIterator[bytes]
+
+
+class TaskFiles:
+    """Files of finished tasks and running downloads. Those of other nodes are read through `request_file`."""
+
+    def __init__(
+        self, replica: Replica, overview: Overview, downloader: Downloader, store: FileStore, peers: PeerClient
+    ) -> None:
+        self._replica = replica
+        self._overview = overview
+        self._downloader = downloader
+        self._store = store
+        self._peers = peers
+
+    async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
+        """List the task's files. If their node is offline, list what the cluster knows of them."""
+        if task.node is None or task.state not in WITH_FILES:
+            return TaskFilesResource(id=task.id)
+        with suppress(Unavailable):
+            for node in self.nodes_to_ask(task, relayed=relayed):
+                if node == self._replica.node_id:
+                    files = await self._local_files(task)
+                    if files or task.state is not TaskState.COMPLETED or node == task.node:
+                        return self._listing(task, node, files, len(files), sum(file.length for file in files))
+                    continue
+                with suppress(Unavailable):
+                    return await self._peers.fetch_files(self._address_of(node), task.id)
+        if sources := sources_of(task, self._replica.table.members):
+            return self._known_files(task, sources[0].id)
+        return TaskFilesResource(id=task.id, complete=task.state is TaskState.COMPLETED, online=False)
+
+    def nodes_to_ask(self, task: Task, *, relayed: bool) -> list[str]:
+        """Return the ids of the online nodes that have the files, this one first. A `relayed` request is not passed on again.
+
+        `NotFound` if there are no files, `Unavailable` if all their nodes are offline.
+        """
+        me = self._replica.node_id
+        nodes = [member.id for member in sources_of(task, self._replica.table.members)]
+        if relayed and me not in nodes:
+            raise NotReady("file_error.moved")
+        if task.state not in WITH_FILES:
+            raise NotFound(message("file_error.none", name=name_of(task), state=task.state))
+        online = [
+            node for node in nodes if node == me or not (relayed or self._overview.node(node).status == "offline")
+        ]
+        if not online:
+            raise self._unreachable(nodes[0] if nodes else "")
+        return sorted(online, key=lambda node: node != me)
+
+    def name_at(self, task: Task, node: str, index: int) -> str:
+        """Return the name of a file on that node. Empty if only that node knows it: the table has the first files of a
+        completed task."""
+        holder = holders_of(task, self._replica.table.members).get(node)
+        files = result_at(task, holder.location).files if holder else ()
+        return files[index - 1].path.rsplit("/", 1)[-1] if index <= len(files) else ""
+
+    @asynccontextmanager
+    async def request_file(
+        self, node: str, method: str, path: str, headers: Mapping[str, str]
+    ) -> AsyncIterator[PeerResponse]:
+        """Send a request for files on to the node that has them. Raises `Unavailable` if that does not answer."""
+        async with AsyncExitStack() as stack:
+            request = self._peers.request_file(self._address_of(node), method, path, headers)
+            try:
+                response = await stack.enter_async_context(request)
+            except Unavailable:
+                raise self._unreachable(node) from None
+            yield response
+
+    async def open(self, task: Task, index: int) -> FileContent:
+        """Open the file number `index` of a task on this node. The caller closes `file`."""
+        # The same while it downloads and on every copy, so that a reader can continue anywhere.
+        etag = f"{task.id}-{task.attempt}"
+        if task.state is TaskState.COMPLETED:
+            published = await self._published_file(task, index)
+            file = await self._store.open(published.path)
+            if (file.length, file.modified) != (published.length, published.modified):
+                etag = f"{file.length:x}-{file.modified:x}"
+            name, changed = published.path.rsplit("/", 1)[-1], not file.is_unchanged(published)
+            return FileContent(name, file.length, file.modified, f'"{etag}"', file, is_changed=changed)
+        entry = _numbered(task, await self._local_files(task), index)
+        name = entry.path.rsplit("/", 1)[-1]
+        if not entry.length:
+            raise NotReady(message("file_error.no_size", name=name))
+        file = await self._store.open_partial(task.id, entry.name)
+
+        async def wait_for(offset: int) -> int:
+            return await self._wait_for(task, entry, offset)
+
+        return FileContent(name, entry.length, 0, f'"{etag}"', file, wait_for)
+
+    async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
+        """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
+        if task.state is not TaskState.COMPLETED:
+            raise Conflict(message("file_error.unfinished", name=name_of(task), state=task.state))
+        files = await self._local_files(task)
+        if unknown := set(indexes or [1]) - {file.index for file in files}:
+            raise NotFound(
+                message("file_error.number", name=name_of(task), index=min(unknown), count=len(files)), field="files"
+            )
+        chosen = [FileToZip(file.path, file.name) for file in files if not indexes or file.index in indexes]
+        length, blocks = await self._store.zip(chosen)
+        return ArchiveContent(archive_name(task), length, blocks)
+
+    async def _local_files(self, task: Task) -> list[TaskFileResource]:
+        if task.state is not TaskState.COMPLETED:
+            detail = await self._downloader.detail(task.id)
+            return _running_files(task, detail) if detail else []
+        return [
+            _file(task, index, file.path, file.length, file.available)
+            for index, file in enumerate(await self._published(task), 1)
+        ]
+
+    async def _published(self, task: Task) -> list[PublishedFile]:
+        holder = holders_of(task, self._replica.table.members).get(self._replica.node_id)
+        if holder is None:
+            return []
+        if holder.location.node == holder.member.id:
+            return await self._store.files_of(holder.location.key)
+        result = result_at(task, holder.location)
+        if len(result.files) < result.file_count:  # only their own node has the whole list
+            return []
+        return await self._store.shared_files(holder.location.node, result.files)
+
+    async def _published_file(self, task: Task, index: int) -> PublishedFile:
+        """Find one file without listing all: a torrent may have thousands."""
+        for location in locations_of(task):
+            if location.node == self._replica.node_id and (file := await self._store.file_of(location.key, index)):
+                return file
+        return _numbered(task, await self._published(task), index)
+
+    def _known_files(self, task: Task, node: str) -> TaskFilesResource:
+        """Return what the replicated table has about the files of another node."""
+        result = task.result or Result(total_bytes=0, file_count=0)
+        files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(result.files, 1)]
+        listing = self._listing(task, node, files, result.file_count, result.total_bytes)
+        last_seen = self._overview.node(node).last_seen
+        return msgspec.structs.replace(listing, online=False, last_seen=last_seen)
+
+    def _listing(
+        self, task: Task, node: str, files: list[TaskFileResource], file_count: int, total_bytes: int
+    ) -> TaskFilesResource:
+        member = self._replica.table.members.get(node)
+        return TaskFilesResource(
+            id=task.id,
+            node=NamedId(node, self._replica.table.name_of(node)),
+            folder=member.download_folder if member else "",
+            complete=task.state is TaskState.COMPLETED,
+            file_count=file_count,
+            total_bytes=total_bytes,
+            files=fitting(files),
+        )
+
+    async def _wait_for(self, task: Task, file: TaskFileResource, offset: int) -> int:
+        while True:
+            known = self._replica.table.tasks.get(task.id)
+            if known is None or known.attempt != task.attempt or known.state not in WITH_FILES:
+                raise Unavailable(message("file_error.stopped", name=file.name))
+            if known.state is TaskState.COMPLETED:
+                if self._replica.node_id not in (known.node, known.delete_on):  # another node was faster
+                    raise Unavailable(message("file_error.stopped", name=file.name))
+                return file.length
+            # There is no detail while the worker publishes the files.
+            detail = await self._downloader.detail(task.id)
+            for running in _running_files(task, detail) if detail else ():
+                if running.path == file.path and running.available > offset:
+                    return running.available
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _address_of(self, node: str) -> str:
+        if (member := self._replica.table.members.get(node)) is None:
+            raise self._unreachable(node)
+        return member.api_address
+
+    def _unreachable(self, node: str) -> Unavailable:
+        if node not in self._replica.table.members:
+            return Unavailable("file_error.node_removed")
+        seen = self._overview.node(node)
+        return Unavailable(offline_message(seen.name, seen.last_seen))
+
+
+def archive_name(task: Task) -> str:
+    return f"{name_of(task)}.zip"
+
+
+def _numbered(task: Task, files: Sequence[T], index: int) -> T:
+    if not 0 < index <= len(files):
+        raise NotFound(message("file_error.number", name=name_of(task), index=index, count=len(files)), field="index")
+    return files[index - 1]
+
+
+def _file(task: Task, index: int, path: str, length: int, available: int) -> TaskFileResource:
+    folder = f"{task.spec.dir}/" if task.spec.dir else ""
+    return TaskFileResource(index=index, path=path, name=path.removeprefix(folder), length=length, available=available)
+
+
+def _running_files(task: Task, detail: Detail) -> list[TaskFileResource]:
+    """Return the selected files of a running download, in the order that they have once they are published."""
+    files = [file for file in detail.files if file.selected and not file.path.startswith("[METADATA]")]
+    files.sort(key=lambda file: file.path.split("/"))
+    pieces = f"{int(detail.pieces or '0', 16):0{4 * len(detail.pieces)}b}"[: detail.piece_count]
+
+    def available(file: DetailFile) -> int:
+        """Return the bytes from the start of the file up to the first missing piece."""
+        if not pieces or not detail.piece_length:
+            return 0
+        missing = pieces.find("0", file.offset // detail.piece_length)
+        return file.length if missing < 0 else max(0, min(file.length, missing * detail.piece_length - file.offset))
+
+    folder = f"{task.spec.dir}/" if task.spec.dir else ""
+    return [_file(task, index, folder + f.path, f.length, available(f)) for index, f in enumerate(files, 1)]

@@ -1,0 +1,1 @@
+"""The replicated log. The only package that imports PySyncObj; see `README.md`."""

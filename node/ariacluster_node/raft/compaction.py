@@ -1,0 +1,77 @@
+"""Log compaction (Raft §5.1): when to take a snapshot, and how much of the log to keep after it.
+
+The private attributes of the library are accessed as `self.__name`: see `node_base`.
+"""
+
+from ariacluster_node.raft.core_interfaces import CoreContext
+from ariacluster_node.raft.follower import FollowerRole
+from ariacluster_node.raft.store.snapshots import SnapshotMeta
+
+COMPACT_ENTRIES = 20_000
+"""Take a snapshot after this many entries."""
+
+COMPACT_BYTES = 8 * 1024 * 1024
+"""Take a snapshot after this many bytes of commands, or half the size of the last snapshot if that is more.
+
+Until then, commands stay in memory and are replayed after a restart, which takes at most two seconds.
+"""
+
+MAX_COMPACT_BYTES = 64 * 1024 * 1024
+"""Upper limit of commands in memory, regardless of the snapshot's size."""
+
+KEEP_BYTES = 8 * 1024 * 1024
+"""Limit of the log that is kept after a snapshot, for followers that lag a little."""
+
+
+class _SyncObj(FollowerRole):
+    """Log compaction."""
+
+    def __init__(self, given: CoreContext) -> None:
+        self._compact_entries = given.compact_entries
+        self._keep_entries = given.keep_entries
+        self._freezing: SnapshotMeta | None = None
+        super().__init__(given)
+
+    def __tryLogCompaction(self) -> None:
+        entries, size = self._since_snapshot
+        bound = min(max(COMPACT_BYTES, self._snapshots.size // 2), MAX_COMPACT_BYTES)
+        if self._freezing is not None or (entries < self._compact_entries and size < bound):
+            return
+        self._since_snapshot = [0, 0]
+        index = self.__raftLastApplied
+        configuration = self._configurations.at(index)
+        self._freezing = SnapshotMeta(
+            index=index,
+            term=self.__raftLog[index - self.__raftLog[0][1]][2],
+            voters=configuration.voters,
+            config_index=configuration.since,
+        )
+        self._host.freeze(self._freezing)
+
+    def snapshot_written(self, meta: SnapshotMeta) -> None:
+        """Compact the log: the snapshot requested with `freeze` is on disk."""
+        self._freezing = None
+        if self._snapshots.latest is not None and self._snapshots.latest.index >= meta.index:
+            return  # a snapshot from the leader arrived in the meantime
+        self._snapshots.adopt(meta)
+        self._drop_behind(meta)
+
+    def _drop_behind(self, meta: SnapshotMeta) -> None:
+        """Drop the entries that the snapshot covers, except the latest."""
+        first = self.__raftLog[0][1]
+        surplus, size = max(0, meta.index - self._keep_entries - first), 0
+        for place in range(meta.index - first, surplus, -1):
+            size += len(self.__raftLog[place][0])
+            if size > KEEP_BYTES:
+                surplus = place
+                break
+        if surplus > 0:
+            self.__raftLog.deleteEntriesTo(surplus)
+            self._configurations.forget_before(self.__raftLog[0][1])
+
+    def snapshot_failed(self, meta: SnapshotMeta) -> None:
+        """Try again after the usual interval."""
+        self._freezing = None
+
+
+Compaction = _SyncObj

@@ -1,0 +1,248 @@
+"""One node's Raft, driven by inputs and ticks, without IO of its own.
+
+The library's private attributes are accessed as `self.__name`: see `node_base`.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from pysyncobj import FAIL_REASON
+from pysyncobj.node import Node
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster_node.raft import voter_configuration as configurations
+from ariacluster_node.raft.compaction import COMPACT_ENTRIES
+from ariacluster_node.raft.core_interfaces import CoreContext, Host, Inconsistent, Links, Status
+from ariacluster_node.raft.node_base import MEMBERSHIP, REGULAR, peer_of
+from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.requests import Requests
+from ariacluster_node.raft.store.snapshots import Snapshots
+from ariacluster_node.raft.store.wal import Wal
+from ariacluster_node.raft.timing import Timing
+from ariacluster_node.raft.transport.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    ForwardProposal,
+    ForwardProposalReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    Message,
+    ReadIndexReply,
+    ReadIndexRequest,
+    RequestVote,
+    RequestVoteReply,
+    TimeoutNow,
+)
+from ariacluster_node.raft.voter_configuration import Configuration, Configurations, Voters, majority
+
+MIN_PAUSE_S = 0.005
+"""Shortest time between two timer ticks."""
+
+MAX_APPLIED = 1000
+"""Entries applied per tick, so that heartbeats are not delayed."""
+
+
+class _SyncObj(Requests):
+    """Used by one thread only. `Host` describes its callbacks."""
+
+    def __init__(
+        self,
+        me: str,
+        *,
+        found: Voters,
+        wal: Wal,
+        snapshots: Snapshots,
+        links: Links,
+        host: Host,
+        random: Callable[[], float],
+        timing: Timing = Timing(),  # noqa: B008  # frozen
+        compact_entries: int = COMPACT_ENTRIES,
+        keep_entries: int = 5_000,
+    ) -> None:
+        """`found`: the initial voters of a new cluster; empty on other nodes, and ignored once the log has voters.
+
+        `random` returns a number in [0, 1). `keep_entries`: entries kept after a snapshot, for followers that lag.
+        """
+        self._ready = False
+        self._seen: tuple[Any, ...] = ()
+        super().__init__(
+            CoreContext(
+                me=me,
+                wal=wal,
+                snapshots=snapshots,
+                links=links,
+                host=host,
+                random=random,
+                timing=timing,
+                compact_entries=compact_entries,
+                keep_entries=keep_entries,
+            )
+        )
+        self._reopen(found)
+
+    def connected(self, peer: str) -> None:
+        node = peer_of(peer)
+        self.__connectedNodes.add(node)
+        if self._isLeader() and node in self._progress:
+            self._progress[node].lost()
+        self._update_peers()
+
+    def disconnected(self, peer: str) -> None:
+        node = peer_of(peer)
+        self.__connectedNodes.discard(node)
+        if node in self._progress:
+            self._progress[node].lost()
+        self._update_peers()
+        if node == self.__raftLeader:
+            self._on_leader_lost()
+            self._schedule_election(peer)
+
+    def receive(self, peer: str, messages: Sequence[Message]) -> bool:
+        """Handle the messages. Return whether a tick must follow: an idle leader would spend most of its time on those."""
+        node = peer_of(peer)
+        only_renews_lease = bool(messages) and all(self._is_heartbeat_reply(node, message) for message in messages)
+        for message in messages:
+            self._receivers[type(message)](self, node, message)
+        if only_renews_lease and self.lease_until < self._progress[node].acknowledged + self._timing.lease_s:
+            self.lease_until = self._lease()
+        return not only_renews_lease
+
+    def _is_heartbeat_reply(self, node: Node, message: Message) -> bool:
+        """Return whether a follower that is known to have the whole log confirms that again."""
+        progress = self._progress.get(node)
+        if progress is None or progress.probing or not isinstance(message, AppendEntriesReply):
+            return False
+        is_current = message.ok and message.term == self.__raftCurrentTerm
+        return bool(is_current and message.index == progress.match == self.__raftLog[-1][1])
+
+    def tick(self) -> bool:
+        """Handle timers, apply committed entries, send and write. Return whether another tick is due at once."""
+        self.__raftLog.finish_write()
+        self._count_own()
+        self.doTick()
+        self._count_votes()
+        self._resign()
+        if self._isLeader():
+            for node in self._peers:
+                self._replicate(node, heartbeat=False)
+        self._links.flush()
+        self._write()
+        self._send_held_replies()
+        self._answer_reads()
+        self._report_status()
+        return bool(self.__raftCommitIndex > self.__raftLastApplied)
+
+    def pause(self) -> float:
+        """Return the seconds until the next tick is due, unless an input arrives first."""
+        due = self.__newAppendEntriesTime if self._isLeader() else self.__raftElectionDeadline
+        return min(max(due - now(), MIN_PAUSE_S), self._timing.tick_s)
+
+    def _write(self) -> None:
+        """Start writing all new entries. Only the replies that acknowledge them wait for the disk."""
+        self.__raftLog.setRaftCommitIndex(min(self.__raftCommitIndex, self.__raftLog[-1][1]))
+        if (write := self.__raftLog.begin()) is not None:
+            self._writing_since = now()
+            self._host.write(write)
+            self.__raftLog.finish_write()
+
+    def close(self) -> None:
+        """Write the remaining entries. Pending requests get no result."""
+        self.__raftLog.sync()
+        self._doDestroy()
+        for progress in self._progress.values():
+            progress.stop_sending()
+
+    def _reopen(self, found: Voters) -> None:
+        """Load the state from disk. The last configuration in the log applies, committed or not (§4.1)."""
+        meta = self._snapshots.latest
+        if meta is not None:
+            self._configurations = Configurations(Configuration(meta.config_index, meta.voters))
+            self.__raftLastApplied = meta.index
+            self.__raftCommitIndex = max(self.__raftCommitIndex, meta.index)
+            self._host.restore(meta)
+            self._drop_behind(meta)  # segments hold more than was kept
+        for command, index, _ in self.__raftLog[:]:
+            try:
+                self._note_configuration(command, index)
+            except ValueError as error:  # includes msgspec's errors
+                raise StartFailed(
+                    f"Entry {index} of this node's log has an invalid list of voters: {error}. It may be of a later "
+                    "version of Aria Cluster: install that one."
+                ) from error
+        if found and not self._configurations.latest.voters and len(self.__raftLog) == 1:
+            self.__raftLog.add(MEMBERSHIP + configurations.encode(found), 2, 0)
+            self._note_configuration(self.__raftLog[-1][0], 2)
+        self.__raftLog.sync()
+        self.__raftElectionDeadline = now() + self.__generateRaftTimeout()
+        self._update_peers()
+
+    def __applyLogEntries(self) -> bool:
+        """Apply committed entries. No application code runs here, so an entry can't fail halfway."""
+        count = min(self.__raftCommitIndex - self.__raftLastApplied, MAX_APPLIED)
+        if count <= 0:
+            return False
+        payloads, settled = [], []
+        for command, index, term in self.__getEntries(self.__raftLastApplied + 1, count):
+            if command[:1] == REGULAR:
+                payloads.append((index, command[1:]))
+                self._since_snapshot[1] += len(command)
+            for wanted, callback in self.__commandsWaitingCommit.pop(index, ()):
+                settled.append((callback, FAIL_REASON.SUCCESS if wanted == term else FAIL_REASON.DISCARDED))
+            self.__raftLastApplied = index
+        self._since_snapshot[0] += count
+        if payloads:
+            self._host.apply(payloads)
+        for callback, reason in settled:
+            callback(None, reason)
+        return False
+
+    def __loadDumpFile(self, clearJournal: bool) -> None:
+        raise Inconsistent("the library's own snapshots are not used")
+
+    def _report_status(self) -> None:
+        leads = self._isLeader()
+        leader = self.__raftLeader
+        if leader is not None and not leads and leader not in self.__connectedNodes:
+            leader = None
+        self.lease_until = self._lease()
+        if not self._ready and (leads or (self._first_commit or self.__raftLastApplied + 1) <= self.__raftLastApplied):
+            # The last applied entry is of this term, so all committed entries of earlier terms are applied, too.
+            applied = self.__getEntries(self.__raftLastApplied, 1)
+            self._ready = bool(applied) and applied[0][2] == self.__raftCurrentTerm
+        voters = self._configurations.latest.voters
+        changing = self._configurations.latest.since > self.__raftCommitIndex
+        connected = {node.id for node in self.__connectedNodes} | {self._me}
+        missing = tuple(voter for voter in voters if voter not in connected)
+        has_quorum = bool(voters) and (leader is not None or len(voters) - len(missing) >= majority(voters))
+        seen = (leader, leads, self.__raftCurrentTerm, voters, changing, has_quorum, self._ready, missing)
+        if seen != self._seen:
+            self._seen = seen
+            self._host.changed(
+                Status(
+                    leader=leader.id if leader is not None else None,
+                    leads=leads,
+                    term=self.__raftCurrentTerm,
+                    voters=voters,
+                    changing=changing,
+                    has_quorum=has_quorum,
+                    ready=self._ready,
+                    missing=missing,
+                )
+            )
+
+    _receivers: dict[type, Callable[[Any, Node, Any], None]] = {  # noqa: RUF012
+        AppendEntries: Requests._on_append_entries,
+        AppendEntriesReply: Requests._on_append_entries_reply,
+        InstallSnapshot: Requests._on_install_snapshot,
+        InstallSnapshotReply: Requests._on_install_snapshot_reply,
+        RequestVote: Requests._on_request_vote,
+        RequestVoteReply: Requests._on_request_vote_reply,
+        TimeoutNow: Requests._on_timeout_now,
+        ForwardProposal: Requests._on_forward_proposal,
+        ForwardProposalReply: Requests._on_forward_proposal_reply,
+        ReadIndexRequest: Requests._on_read_index_request,
+        ReadIndexReply: Requests._on_read_index_reply,
+    }
+
+
+Core = _SyncObj

@@ -1,0 +1,189 @@
+"""Log replication on a follower.
+
+The library's private attributes are accessed as `self.__name`: see `node_base`.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import ge, le
+
+import structlog
+from pysyncobj import FAIL_REASON
+from pysyncobj.node import Node
+
+from ariacluster_node.raft.core_interfaces import CoreContext, Inconsistent
+from ariacluster_node.raft.leader import LeaderRole
+from ariacluster_node.raft.node_base import REGULAR
+from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.store.snapshots import NewerFormat, SnapshotMeta
+from ariacluster_node.raft.transport.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+)
+from ariacluster_node.raft.voter_configuration import Configuration, Configurations
+
+log = structlog.get_logger()
+
+
+class _SyncObj(LeaderRole):
+    """The follower's side of replication."""
+
+    def __init__(self, given: CoreContext) -> None:
+        self._held: dict[str, AppendEntriesReply] = {}
+        """Replies that wait until their entries are on disk ("before responding to RPCs", figure 2)."""
+        self._writing_since = 0.0
+        self._last_heartbeat = 0.0  # last heartbeat answered during a slow write
+        self._since_snapshot = [0, 0]  # entries and bytes applied since the latest snapshot
+        self._first_commit: int | None = None  # the leader's commit index at first contact
+        super().__init__(given)
+
+    def _on_append_entries(self, node: Node, request: AppendEntries) -> None:
+        """Handle AppendEntries (figure 2). Truncate only on conflict; acknowledge and commit only what the leader has sent."""
+        self._check_entries(request)
+        if not self._follow(node, request.term):
+            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
+            return
+        entries = request.entries
+        if reason := self._find_mismatch(entries):
+            log.error("log entries rejected", sender=node.id, reason=reason)
+            return
+        if self._first_commit is None:
+            self._first_commit = request.commit
+        match_hint = self._match_hint(request.prev, request.prev_term)
+        if match_hint is not None:
+            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, match_hint, request.sent))
+            return
+        self._store_entries(entries)
+        agreed = request.prev + len(entries)
+        self._commit(min(request.commit, agreed))
+        self._acknowledge(node, agreed, request.sent)
+
+    def _check_entries(self, request: AppendEntries) -> None:
+        """Raise `Inconsistent` for impossible entries. Once on disk, they would stop this node at every start."""
+        before = request.prev_term
+        for index, (command, at, term) in enumerate(request.entries, request.prev + 1):
+            if at != index or not before <= term <= request.term:
+                raise Inconsistent(f"entry {at} of term {term} cannot follow in a log of term {request.term}")
+            if command[:1] == REGULAR and not self._host.supports(command[1:]):
+                raise Inconsistent(f"entry {at} is of a later version of Aria Cluster; update it on this machine")
+            before = term
+
+    def _find_mismatch(self, entries: Sequence[tuple[bytes, int, int]]) -> str:
+        """Return why no leader of this version can have sent these entries, or an empty string."""
+        try:
+            for command, _, _ in entries:
+                self.__parseChangeClusterRequest(command)
+        except ValueError as error:  # includes msgspec's errors
+            return f"an entry has an invalid list of voters: {error}"
+        return ""
+
+    def _match_hint(self, prev: int, prev_term: int) -> int | None:
+        """Return None if the log matches the leader's at `prev`, else an index at which it may match."""
+        first, last = self.__raftLog[0][1], self.__raftLog[-1][1]
+        if prev <= first:
+            return None  # the snapshot has it, hence it is committed
+        if prev > last:
+            return int(last)
+        conflicting = self.__raftLog[prev - first][2]
+        if conflicting == prev_term:
+            return None
+        while prev > self.__raftCommitIndex and prev > first and self.__raftLog[prev - first][2] == conflicting:
+            prev -= 1
+        return prev
+
+    def _store_entries(self, entries: Sequence[tuple[bytes, int, int]]) -> None:
+        """Append new entries. Truncate only at an entry of another term (§5.3)."""
+        wal = self.__raftLog
+        first, last, changed = wal[0][1], wal[-1][1], False
+        for command, index, term in entries:
+            if index <= first or (index <= last and wal[index - first][2] == term):
+                continue
+            if index <= last:
+                if index <= self.__raftCommitIndex:
+                    raise Inconsistent(f"a leader would replace entry {index}, which is committed here")
+                wal.deleteEntriesFrom(index - first)
+                self._discard_entries(partial(le, index))
+                changed = self._configurations.cut_from(index) or changed
+            wal.add(command, index, term)
+            last = index
+            changed = self._note_configuration(command, index) or changed
+        if changed:
+            self._update_peers()
+
+    def _discard_entries(self, gone: Callable[[int], bool]) -> None:
+        """Report an unknown outcome for truncated entries: they may still be committed from another node's log."""
+        for index in [index for index in self.__commandsWaitingCommit if gone(index)]:
+            for _, callback in self.__commandsWaitingCommit.pop(index):
+                callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
+
+    def _commit(self, index: int) -> None:
+        if index > self.__raftCommitIndex:
+            self.__raftCommitIndex = index
+        self.__leaderCommitIndex = self.__raftCommitIndex
+
+    def _acknowledge(self, node: Node, index: int, sent: float) -> None:
+        """Acknowledge the log up to `index` as soon as it is on disk. One reply covers all earlier ones."""
+        before = self._held.get(node.id)
+        if before is not None and before.term == self.__raftCurrentTerm:
+            index, sent = max(index, before.index), max(sent, before.sent)
+        self._held[node.id] = AppendEntriesReply(self.__raftCurrentTerm, True, index, sent)
+
+    def _send_held_replies(self) -> None:
+        """Acknowledge the entries that are on disk. If the disk is slow, still answer heartbeats."""
+        if not self._held:
+            return
+        synced = self.__raftLog.synced
+        is_late = now() - self._writing_since >= self._timing.slow_write_s
+        for peer, answer in list(self._held.items()):
+            if answer.term != self.__raftCurrentTerm:
+                del self._held[peer]  # a newer leader may have replaced these entries
+            elif answer.index <= synced:
+                self._links.send(peer, answer)
+                del self._held[peer]
+            elif is_late and self._last_heartbeat != answer.sent:
+                self._last_heartbeat = answer.sent
+                self._links.send(peer, AppendEntriesReply(answer.term, True, synced, answer.sent))
+        self._links.flush()
+
+    def _on_install_snapshot(self, node: Node, request: InstallSnapshot) -> None:
+        """Handle InstallSnapshot (figure 13). An outdated snapshot is ignored, because it would roll back the state."""
+        if request.index_term > request.term or not request.index:
+            raise Inconsistent(f"a leader of term {request.term} has no snapshot of term {request.index_term}")
+        if not self._follow(node, request.term):
+            self._links.send(node.id, AppendEntriesReply(self.__raftCurrentTerm, False, 0, request.sent))
+            return
+        first, last = self.__raftLog[0][1], self.__raftLog[-1][1]
+        known = first <= request.index <= last and self.__raftLog[request.index - first][2] == request.index_term
+        if request.index <= self.__raftCommitIndex or known:
+            self._commit(min(request.index, last))
+            self._acknowledge(node, request.index, request.sent)
+            return
+        held = self._snapshots.receive(request.index, request.index_term, request.size, request.offset, request.data)
+        try:
+            meta = self._snapshots.received() if held == request.size else None
+        except NewerFormat as error:
+            raise Inconsistent(str(error)) from error
+        if meta is not None:
+            self._install(meta)
+            self._acknowledge(node, meta.index, request.sent)
+        else:
+            offset = held if held < request.size else 0
+            self._links.send(node.id, InstallSnapshotReply(self.__raftCurrentTerm, request.index, offset, request.sent))
+
+    def _install(self, meta: SnapshotMeta) -> None:
+        """Replace log and state with the leader's snapshot, which is complete and on disk."""
+        log.info("log replaced by snapshot", index=meta.index, term=meta.term)
+        self._snapshots.adopt(meta)
+        self.__raftLog.reset(meta.index, meta.term)
+        self._configurations = Configurations(Configuration(meta.config_index, meta.voters))
+        self.__raftCommitIndex = self.__raftLastApplied = meta.index
+        self._commit(meta.index)
+        self._since_snapshot = [0, 0]
+        self._discard_entries(partial(ge, meta.index))
+        self._host.restore(meta)
+        self._update_peers()
+
+
+FollowerRole = _SyncObj

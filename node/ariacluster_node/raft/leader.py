@@ -1,0 +1,148 @@
+"""Log replication on the leader.
+
+The library's private attributes are accessed as `self.__name`: see `node_base`.
+"""
+
+from pysyncobj.node import Node
+
+from ariacluster_node.raft.core_interfaces import Inconsistent
+from ariacluster_node.raft.elections import Elections
+from ariacluster_node.raft.progress import Progress
+from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.transport.messages import (
+    BATCH_BYTES,
+    PIECE_BYTES,
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+)
+
+MAX_BATCH = 1000
+"""Entries in one message."""
+
+
+class _SyncObj(Elections):
+    """The leader's side of replication."""
+
+    _heartbeats = 0
+    _active_at = 0.0
+    """Time of the last read, write or slow reply."""
+
+    def _count_own(self) -> None:
+        """Count the leader's own entries towards the majority once they are on its disk."""
+        if self._isLeader():
+            self.__raftMatchIndex[self.__selfNode] = self.__raftLog.synced
+            self.__lastResponseTime[self.__selfNode] = now()
+
+    def __sendAppendEntries(self) -> None:
+        """A heartbeat is due."""
+        self._heartbeats += 1
+        # With fewer than three voters, a learner is about to vote, and then the lease depends on its latest answer.
+        to_all = self._heartbeats % self._timing.learner_slowdown == 0 or len(self._configurations.latest.voters) < 3
+        for node in self._peers:
+            self._replicate(node, heartbeat=to_all or node in self.__otherNodes)
+        is_idle = now() - self._active_at > self._timing.idle_after_s
+        self.__newAppendEntriesTime = now() + (self._timing.idle_heartbeat_s if is_idle else self._timing.heartbeat_s)
+        self._update_follower_status()
+
+    def _replicate(self, node: Node, *, heartbeat: bool) -> None:
+        """Send a follower its missing entries. With `heartbeat`, send a message even if there are none."""
+        if node not in self.__connectedNodes:
+            return
+        progress = self._progress[node]
+        is_current = not progress.probing and progress.sent_commit == progress.match == self.__raftLog[-1][1]
+        if not heartbeat and (is_current or (progress.probing and not progress.answered)):
+            return
+        if self._links.congested(node.id):
+            return  # it has unread messages, which count as heartbeats
+        if progress.next <= self.__raftLog[0][1]:
+            self._send_snapshot(node, progress, heartbeat=heartbeat)
+            return
+        progress.stop_sending()
+        if progress.probing:
+            progress.probed, progress.answered = now(), False
+            self._append(node, progress, self._batch(progress.next))
+            return
+        while progress.next <= self.__raftLog[-1][1] and not self._links.congested(node.id):
+            entries = self._batch(progress.next)
+            self._append(node, progress, entries)
+            progress.next += len(entries)
+            heartbeat = False
+        if heartbeat or progress.sent_commit < min(self.__raftCommitIndex, progress.match):
+            self._append(node, progress, [])
+
+    def _append(self, node: Node, progress: Progress, entries: list[tuple[bytes, int, int]]) -> None:
+        if entries:
+            self._active_at = now()
+        prev = progress.next - 1
+        commit = self.__raftCommitIndex
+        prev_term = self.__raftLog[prev - self.__raftLog[0][1]][2]
+        self._links.send(node.id, AppendEntries(self.__raftCurrentTerm, prev, prev_term, commit, now(), entries))
+        progress.sent_commit = min(commit, prev + len(entries))
+
+    def _batch(self, first: int) -> list[tuple[bytes, int, int]]:
+        entries: list[tuple[bytes, int, int]] = self.__getEntries(first, MAX_BATCH)
+        size = 0
+        for number, entry in enumerate(entries):
+            size += len(entry[0])
+            if size > BATCH_BYTES and number:
+                return entries[:number]
+        return entries
+
+    def _send_snapshot(self, node: Node, progress: Progress, *, heartbeat: bool) -> None:
+        """One piece at a time: the next one goes when the last was answered."""
+        outgoing = progress.begin_sending(self._snapshots.outgoing)
+        if not progress.answered and not heartbeat:
+            return
+        progress.probing, progress.answered = True, False
+        term, meta, offset = self.__raftCurrentTerm, outgoing.meta, progress.offset
+        data = outgoing.read(offset, PIECE_BYTES)
+        self._links.send(node.id, InstallSnapshot(term, meta.index, meta.term, outgoing.size, offset, data, now()))
+
+    def _answered(self, node: Node, term: int, sent: float) -> Progress | None:
+        """Record a reply in `term` to a message sent at `sent`. Return None if it belongs to another leadership."""
+        if term > self.__raftCurrentTerm:
+            self._learn_term(term)
+        progress = self._progress.get(node)
+        if term != self.__raftCurrentTerm or progress is None or not self._isLeader():
+            return None
+        if sent > now():  # it would prolong the lease
+            raise Inconsistent(f"{node.id} replied to a message from the future")
+        progress.record_reply(sent, now())
+        if progress.responded - sent > self._timing.slow_reply_s:
+            self._active_at = progress.responded
+        # Use the time of sending: a delayed reply does not show that the follower is still there.
+        self.__lastResponseTime[node] = max(self.__lastResponseTime[node], sent)
+        return progress
+
+    def _on_append_entries_reply(self, node: Node, answer: AppendEntriesReply) -> None:
+        if not answer.ok and not answer.index:
+            # Reply to a message of an earlier term. It carries the current term, but says nothing about the current
+            # log.
+            if answer.term > self.__raftCurrentTerm:
+                self._learn_term(answer.term)
+            return
+        progress = self._answered(node, answer.term, answer.sent)
+        if progress is None:
+            return
+        if answer.ok:
+            if answer.index > self.__raftLog[-1][1]:
+                raise Inconsistent(f"{node.id} acknowledged entry {answer.index}, which this leader does not have")
+            progress.accepted(answer.index)
+            self.__raftMatchIndex[node] = progress.match
+        else:
+            progress.rejected(answer.index, answer.sent)
+
+    def _on_install_snapshot_reply(self, node: Node, answer: InstallSnapshotReply) -> None:
+        progress = self._answered(node, answer.term, answer.sent)
+        if progress is None or progress.outgoing is None:
+            return
+        if answer.offset > progress.outgoing.size:
+            raise Inconsistent(f"{node.id} has more of the snapshot than there is")
+        if answer.index == progress.outgoing.meta.index:
+            progress.offset = answer.offset
+            progress.answered = True
+
+
+LeaderRole = _SyncObj

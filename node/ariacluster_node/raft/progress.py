@@ -1,0 +1,70 @@
+"""Replication progress of a follower, as its leader knows it. Names and states follow etcd's raft."""
+
+from collections.abc import Callable
+
+from ariacluster_node.raft.store.snapshots import Outgoing
+
+
+class Progress:
+    """Progress of one follower during one leadership.
+
+    The leader first probes, one message at a time, until the logs match. Then it pipelines entries without waiting for
+    replies. A lost message is detected when a later one is rejected.
+    """
+
+    def __init__(self, following: int, now: float) -> None:
+        """`following`: index of the first entry to send."""
+        self.match = 0
+        """Highest matching index on the follower's disk. Never decreases during a leadership."""
+        self.next = following
+        self.probing = True
+        self.answered = True
+        """While probing: the last message was answered, so another may be sent."""
+        self.sent_commit = 0
+        self.probed = 0.0
+        """Time of the last probe. Rejections of earlier messages are ignored."""
+        self.responded = now
+        """Time of the last reply."""
+        self.acknowledged = 0.0
+        """Time at which the latest acknowledged message was *sent*."""
+        self.outgoing: Outgoing | None = None
+        self.offset = 0
+
+    def accepted(self, index: int) -> None:
+        """Record that the log matches up to `index`."""
+        self.match = max(self.match, index)
+        self.next = max(self.next, self.match + 1)
+        self.probing = False
+        if self.outgoing is not None and self.outgoing.meta.index <= self.match:
+            self.stop_sending()
+
+    def rejected(self, match_hint: int, sent: float) -> None:
+        """Record that a message sent at `sent` was rejected. The log matches at most up to `match_hint`."""
+        if match_hint < self.match or (self.probing and sent < self.probed):
+            return  # late, or of an earlier try
+        self.next = max(self.match + 1, min(self.next, match_hint + 1))
+        self.probing = self.answered = True
+
+    def record_reply(self, sent: float, now: float) -> None:
+        """Record a reply to a message sent at `sent`."""
+        self.responded = now
+        self.acknowledged = max(self.acknowledged, sent)
+
+    def lost(self) -> None:
+        """Record that the connection and its pending messages are lost."""
+        self.next = self.match + 1 if self.match else self.next
+        self.probing = self.answered = True
+        self.probed = 0.0
+        self.stop_sending()
+
+    def begin_sending(self, open_snapshot: Callable[[], Outgoing]) -> Outgoing:
+        """Start sending this open snapshot."""
+        if self.outgoing is None:
+            self.outgoing, self.offset = open_snapshot(), 0
+            self.answered = True
+        return self.outgoing
+
+    def stop_sending(self) -> None:
+        if self.outgoing is not None:
+            self.outgoing.close()
+            self.outgoing = None

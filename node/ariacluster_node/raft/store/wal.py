@@ -1,0 +1,408 @@
+"""Write-ahead log."""
+
+import threading
+from bisect import bisect_right
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, overload
+
+import structlog
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster_node.raft.store.disk import Data, Disk, DiskFailed, File
+from ariacluster_node.raft.store.wal_format import (
+    PARTIAL,
+    Change,
+    Entry,
+    State,
+    first_bytes,
+    name_of,
+    number_of,
+    read_chain,
+    record_bytes,
+    refuse,
+)
+
+
+class Write:
+    """A pending write of one record, which can take seconds on a busy disk. `run` may be called in any thread."""
+
+    def __init__(self, disk: Disk, file: File | None, opening: tuple[str, bytes] | None, record: Data) -> None:
+        """`opening`: name and first bytes of a new segment, which replaces `file`."""
+        self.file = file
+        self.is_done = False
+        self.error: OSError | None = None
+        self._disk = disk
+        self._opening = opening
+        self._record = record
+        self._lock = threading.Lock()
+
+    def run(self) -> None:
+        """Write and sync the record, or set `error`. Idempotent."""
+        with self._lock:
+            if not self.is_done:
+                try:
+                    self._run()
+                except OSError as error:
+                    self.error = error
+                self.is_done = True
+
+    def _run(self) -> None:
+        if self._opening is not None:
+            self._open(*self._opening)
+        assert self.file is not None
+        if self._record:
+            self.file.write(self._record)
+            self.file.sync()
+
+    def _open(self, name: str, first: bytes) -> None:
+        """Create a segment under a temporary name, sync it, and rename it.
+
+        Temporary files are never read. A power cut before the folder is synced may undo the rename. That is harmless:
+        the segment's content is also in earlier segments or was never acknowledged, and nothing is removed or appended
+        until the folder is synced.
+        """
+        file = self._disk.create(name + PARTIAL)
+        try:
+            file.write(first)
+            file.sync()
+            self._disk.rename(name + PARTIAL, name)
+            self._disk.sync_folder()
+        except OSError:
+            file.close()
+            raise
+        if self.file is not None:
+            self.file.close()
+        self.file = file
+
+
+log = structlog.get_logger()
+
+SEGMENT_BYTES = 8 * 1024 * 1024
+"""Size at which a new segment starts. About this much obsolete data stays on disk."""
+
+BASE_COMMAND: Final = b"\x01"
+"""Command of the entry that represents a snapshot: the library's NO_OP."""
+
+
+class Wal:
+    """Replace the library's journal, with the same method names. Used by one thread.
+
+    Changes are in memory at once. They are on disk after `sync`, or after running the `Write` from `begin` and calling
+    `finish_write`. One write is pending at a time. Term and vote are written immediately. `DiskFailed` is permanent,
+    because the kernel may drop a page that it could not write, and report success for the next sync.
+    """
+
+    def __init__(self, disk: Disk, *, base: tuple[int, int] | None, entropy: Callable[[int], bytes]) -> None:
+        """Open or create the log. `base`: index and term of the durable snapshot, if there is one.
+
+        With a base, the log contains that entry; otherwise it starts at 1 or is empty. Raises `StartFailed` if it is
+        damaged, does not match `base`, or can't be read or written.
+        """
+        self.synced = 0
+        """The highest index that is on disk."""
+        self._disk = disk
+        self._entropy = entropy
+        self._entries: list[Entry] = []
+        self._known = State()
+        self._pending: list[Change] = []
+        self._writing: Write | None = None
+        self._reaches = 0
+        """The highest index that is on disk after the pending write."""
+        self._due = False
+        """Set once a second, to write deferred changes."""
+        self._failure: DiskFailed | None = None
+        self._file: File | None = None
+        self._written = self._known
+        self._promising = False  # the last record may hold more than a commit index
+        self._removals_due = 0  # segments to remove after the pending write
+        # Segments in use, oldest first: the number, and a lower bound of the indexes in this and later segments.
+        self._numbers: list[int] = []
+        self._lows: list[int] = []
+        try:
+            self._open(base)
+        except OSError as error:
+            raise StartFailed(
+                f"The log in {disk.folder} cannot be opened: {error.strerror or error}. Free or replace the disk, or let "
+                "this user read and write that folder; then start the node again."
+            ) from error
+
+    # Changing the log.
+
+    def add(self, command: bytes, idx: int, term: int) -> None:
+        entry = (command, idx, term)
+        self._entries.append(entry)
+        self._pending.append(entry)
+
+    def clear(self) -> None:
+        self._cut(0, 0)
+
+    def reset(self, index: int, term: int) -> None:
+        """Replace the log with one entry that represents the leader's snapshot up to `index`. Durable after `sync`.
+
+        The snapshot must be durable already. After a power cut before the `sync`, it overrides the old log (Raft paper,
+        figure 13). Raises `ValueError` if committed entries would be lost.
+        """
+        if index < self._known.commit:
+            raise ValueError(f"entry {self._known.commit} is committed; a snapshot up to {index} cannot replace it")
+        self._cut(0, 0)
+        self.add(BASE_COMMAND, index, term)
+
+    def deleteEntriesFrom(self, entryFrom: int) -> None:
+        """Delete the entries from this list position on. Raises `ValueError` for committed entries."""
+        if entryFrom < len(self._entries):
+            index = self._entries[entryFrom][1]
+            if index <= self._known.commit:
+                raise ValueError(f"entry {index} is committed and cannot be cut off")
+            self._cut(entryFrom, index)
+
+    def deleteEntriesTo(self, entryTo: int) -> None:
+        """Delete the entries before this list position, which a snapshot covers. They may reappear after a restart."""
+        del self._entries[:entryTo]
+
+    def sync(self) -> None:
+        """Write all changes to disk; only the commit index may be deferred. Raises `DiskFailed`."""
+        if self._writing is not None:
+            self._writing.run()
+            self.finish_write()
+        if self.begin() is not None:
+            self.sync()
+
+    def begin(self) -> Write | None:
+        """Return the next write for the caller to run; None if there is nothing to write or a write is pending."""
+        self._check()
+        if self._writing is not None:
+            return None
+        due, self._due = self._due, False
+        if self._pending or (due and (self._promising or self._known != self._written)):
+            return self._start_write(due=due)
+        if due:
+            self._remove_obsolete_segment()
+        return None
+
+    def finish_write(self) -> None:
+        """Complete the pending write, if it has run. Raises `DiskFailed`."""
+        writing = self._writing
+        if writing is None or not writing.is_done:
+            return
+        self._writing = None
+        if writing.error is not None:
+            self._failure = DiskFailed(
+                f"The log in {self._disk.folder} could not be written: {writing.error.strerror or writing.error}. The node "
+                "stops. Free or replace the disk, then start it again."
+            )
+            raise self._failure from writing.error
+        self._file = writing.file
+        self.synced = self._reaches
+        for _ in range(self._removals_due):
+            self._remove_obsolete_segment()
+
+    def _cut(self, place: int, index: int) -> None:
+        del self._entries[place:]
+        self._pending.append(index)
+        self.synced = min(self.synced, max(index - 1, 0))
+        self._reaches = min(self._reaches, max(index - 1, 0))
+        self._lows = [min(low, index) for low in self._lows]
+
+    def _destroy(self) -> None:
+        """Write the remaining changes if possible, and close the log. Idempotent."""
+        if self._file is not None:
+            with suppress(DiskFailed):
+                self.sync()
+                self._due = True
+                self.sync()
+            self._file.close()
+            self._file = None
+
+    # Queries.
+
+    @overload
+    def __getitem__(self, item: int) -> Entry: ...
+    @overload
+    def __getitem__(self, item: slice) -> list[Entry]: ...
+    def __getitem__(self, item: int | slice) -> Entry | list[Entry]:
+        return self._entries[item]
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    # Term, vote and commit index.
+
+    def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
+        """Advance the commit index, at most to the end of the log. It is written with the next record or within a
+        second.
+
+        Committed entries need not be on this disk, because a majority has them.
+        """
+        commit = min(raftCommitIndex, self._last_index())
+        if commit > self._known.commit:
+            self._known = State(self._known.term, self._known.vote, commit)
+
+    def getRaftCommitIndex(self) -> int:
+        return max(self._known.commit, 1)
+
+    def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
+        """Write term, vote and all pending changes before votes are requested or granted (§5.2). Raises `DiskFailed`."""
+        self._check()
+        if self._writing is not None:
+            self._writing.run()
+            self.finish_write()
+        self._known = State(term, votedForNodeId, self._known.commit)
+        self._start_write(due=False).run()
+        self.finish_write()
+
+    def getCurrentTerm(self) -> int:
+        return self._known.term
+
+    def getVotedForNodeId(self) -> str | None:
+        return self._known.vote
+
+    def onOneSecondTimer(self) -> None:
+        """Schedule a write of the commit index, or of an empty record after one with entries or a vote.
+
+        A damaged last record counts as a torn write. With another record after it, damage can be detected.
+        """
+        self._due = True
+
+    # Writing.
+
+    def _start_write(self, *, due: bool) -> Write:
+        changes = self._pending if self._known == self._written else [*self._pending, self._known]
+        known = (self._known.term, self._known.vote) != (self._written.term, self._written.vote)
+        opening = None
+        if self._size >= SEGMENT_BYTES:
+            # The current segment is completely on disk.
+            opening = self._next_segment(self._numbers[-1] + 1, (self._numbers[-1], self._size), self._written, [])
+        record = record_bytes(changes, self._numbers[-1], self._salt, self._records)
+        self._size += len(record)
+        self._records += 1
+        self._promising = known or bool(self._pending)
+        self._pending.clear()
+        self._written = self._known
+        self._reaches = self._last_index()
+        # Remove up to two segments for each new one, so that they don't pile up.
+        self._removals_due = 2 if self._records == 2 else int(due)
+        self._writing = Write(self._disk, self._file, opening, record)
+        return self._writing
+
+    def _next_segment(
+        self, number: int, before: tuple[int, int] | None, known: State, repeated: list[Change]
+    ) -> tuple[str, bytes]:
+        """Start the next segment and return its name and first bytes. `repeated`: changes that may not be on disk yet."""
+        self._salt = int.from_bytes(self._entropy(8), "little")
+        state = State(known.term, known.vote, known.commit, before)
+        first = first_bytes([*repeated, state], number, self._salt)
+        self._size, self._records = len(first), 1
+        self._written = known
+        self._numbers.append(number)
+        self._lows.append(self.synced + 1)
+        return name_of(number), first
+
+    def _remove_obsolete_segment(self) -> None:
+        """Remove one obsolete segment. This can take milliseconds. It is harmless if a power cut undoes it."""
+        if len(self._numbers) > 1 and self._records > 1:
+            first = self._entries[0][1] if self._entries else self.synced + 1
+            if bisect_right(self._lows, first) > 1:
+                del self._lows[0]
+                self._remove(name_of(self._numbers.pop(0)))
+
+    def _remove(self, name: str) -> None:
+        try:
+            self._disk.remove(name)
+        except OSError as error:
+            log.warning("old log segment not removed", file=name, error=repr(error))
+
+    def _last_index(self) -> int:
+        return self._entries[-1][1] if self._entries else 0
+
+    def _check(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    # Reading.
+
+    def _open(self, base: tuple[int, int] | None) -> None:
+        segment_names = [name for name in self._disk.names() if number_of(name)]
+        names = [name for name in segment_names if not name.endswith(PARTIAL)]
+        chain = read_chain(self._disk, names)
+        if base is not None and not chain:
+            refuse(f"The log in {self._disk.folder} is gone, while the snapshot beside it is there.")
+        for segment in chain:
+            self._numbers.append(segment.number)
+            self._lows.append(self._last_index() + 1)
+            for record in segment.records:
+                self._replay(record, name_of(segment.number))
+        last = chain[-1].records[-1] if chain else []
+        lowest = min((c[1] if isinstance(c, tuple) else c for c in last if not isinstance(c, State)), default=None)
+        if self._match_snapshot(base):
+            lowest = 0
+        repeated: list[Change] = []
+        self.synced = self._last_index()
+        if lowest is not None:
+            repeated = [lowest, *(entry for entry in self._entries if entry[1] >= lowest)]
+            self.synced = max(lowest - 1, 0)
+            self._lows = [min(low, lowest) for low in self._lows]
+        number, before = (number_of(segment_names[-1]) if segment_names else 0) + 1, None
+        if chain:
+            newest = chain[-1]
+            before = (newest.number, newest.starts[-1]) if len(newest.records) > 1 else newest.before
+        if before is None or before[0] != chain[-1].number:  # the newest segment is redundant
+            del self._numbers[-1:], self._lows[-1:]
+        leftovers = [name for name in names if number_of(name) not in self._numbers]
+        for name in segment_names:
+            if name.endswith(PARTIAL):  # first, so that failed starts don't pile up files
+                self._remove(name)
+        opening = Write(self._disk, None, self._next_segment(number, before, self._known, repeated), b"")
+        opening.run()
+        if opening.error is not None:
+            raise opening.error
+        self._file = opening.file
+        self.synced = self._last_index()
+        for name in leftovers:
+            self._remove(name)
+
+    def _replay(self, record: list[Change], name: str) -> None:
+        entries, lost = self._entries, list[Entry]()
+        for change in record:
+            if isinstance(change, tuple):
+                if entries and change[1] != entries[-1][1] + 1:
+                    refuse(f"{self._disk.folder / name} holds entry {change[1]} after {entries[-1][1]}.")
+                entries.append(change)
+            elif isinstance(change, int):
+                place = max(change - entries[0][1], 0) if entries else 0
+                lost += [entry for entry in entries[place:] if entry[1] <= self._known.commit]
+                del entries[place:]
+                self._lows = [min(low, change) for low in self._lows]
+            else:
+                known = change
+                self._known = State(known.term, known.vote, known.commit)
+        for _, index, term in lost:
+            place = index - entries[0][1] if entries else 0
+            if place >= 0 and (place >= len(entries) or entries[place][2] != term):
+                refuse(f"{self._disk.folder / name} takes back entry {index}, which was committed.")
+
+    def _match_snapshot(self, base: tuple[int, int] | None) -> bool:
+        """Reconcile the log with the snapshot (Raft paper, figure 13). Return whether the log was reset."""
+        entries = self._entries
+        index, term = base or (0, 0)
+        first, last = (entries[0][1], entries[-1][1]) if entries else (index + 1, index)
+        differs = base is not None and first <= index <= last and entries[index - first][2] != term
+        if first > index + 1 or self._known.commit > max(last, index) or (differs and self._known.commit >= index):
+            refuse(
+                f"The log in {self._disk.folder} lacks entries that this node had confirmed: it holds {first} to {last}, "
+                f"{self._known.commit} were committed, and "
+                + (
+                    f"the snapshot beside it ends at {index}."
+                    if base is not None
+                    else "there is no snapshot beside it."
+                )
+            )
+        if base is None:
+            return False
+        self._known = State(self._known.term, self._known.vote, max(self._known.commit, index))
+        if last < index or differs or not entries:
+            entries[:] = [(BASE_COMMAND, index, term)]
+            return True
+        if first == index + 1:
+            entries.insert(0, (BASE_COMMAND, index, term))
+        return False

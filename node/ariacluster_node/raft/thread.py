@@ -1,0 +1,346 @@
+"""The Raft thread, and its callbacks on the event loop."""
+
+import asyncio
+import collections
+import concurrent.futures
+import os
+import random
+import socket
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Protocol
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster.protocol.allowed_networks import Admission
+from ariacluster_node.raft.core import Core
+from ariacluster_node.raft.core_interfaces import Outcome, Status
+from ariacluster_node.raft.pysyncobj_patch import now
+from ariacluster_node.raft.store.disk import Disk
+from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
+from ariacluster_node.raft.store.wal import Wal, Write
+from ariacluster_node.raft.timing import Timing
+from ariacluster_node.raft.transport.connection_pool import PeerConnections
+from ariacluster_node.raft.transport.messages import Message
+from ariacluster_node.raft.transport.sockets import Sockets
+from ariacluster_node.system.peer_addresses import PeerAddresses
+
+log = structlog.get_logger()
+
+SLICE_S = 0.005
+"""Longest time that callbacks may hold the loop, so that a replay of thousands of entries does not starve the API."""
+
+Call = Callable[[], "asyncio.Future[Any] | None"]
+
+
+class LoopBridge:
+    """Run calls from any thread on the loop, in order. Exceptions are logged.
+
+    If a call returns a future, later calls wait for it. If the future is cancelled, they never run.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._calls: collections.deque[Call] = collections.deque()
+        self._armed = False
+        self._waits = False
+        self._closed = False
+
+    def close(self) -> None:
+        """Discard all pending and future calls. Call this on the loop."""
+        self._closed = True
+        self._calls.clear()
+
+    def post(self, calls: Iterable[Call]) -> None:
+        """Queue the calls. Thread-safe; never raises or blocks."""
+        if self._closed:
+            return
+        self._calls.extend(calls)
+        if not self._armed:
+            self._armed = True
+            try:
+                self._loop.call_soon_threadsafe(self._pump)
+            except RuntimeError:  # the loop is closed
+                return
+
+    def _pump(self) -> None:
+        self._armed = False  # before reading the queue, so that no later call is missed
+        until = self._loop.time() + SLICE_S
+        while self._calls and not self._waits and not self._closed:
+            try:
+                pending = self._calls.popleft()()
+            except Exception:
+                log.exception("raft callback failed")
+                continue
+            if pending is not None:
+                self._waits = True
+                pending.add_done_callback(self._resume)
+            elif self._loop.time() > until:
+                self._armed = True
+                self._loop.call_soon(self._pump)
+                return
+
+    def _resume(self, done: "asyncio.Future[Any]") -> None:
+        if done.cancelled():  # the loop ends
+            return
+        if (error := done.exception()) is not None:
+            log.error("raft callback failed", exc_info=error)
+        self._waits = False
+        self._pump()
+
+
+class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """Parameters of the Raft thread. `secret` is derived from the cluster's key. `found`: create a new cluster."""
+
+    me: str
+    listen: socket.socket
+    secret: bytes
+    addresses: Mapping[str, str]
+    found: bool
+    folder: Path
+    compact_entries: int
+    timing: Timing = Timing()
+    admission: Admission | None = None
+    peers: PeerAddresses | None = None
+
+
+class Listener(Protocol):
+    """Callbacks on the event loop. If one returns a future, later callbacks wait for it."""
+
+    def on_entry(self, index: int, payload: bytes) -> None: ...
+    def on_settled(self, token: Any, outcome: Outcome, error: Any) -> None: ...
+    def on_restore(self, chunks: Any, index: int) -> "asyncio.Future[None]": ...
+    def on_freeze(self, meta: SnapshotMeta) -> None: ...
+    def on_status(self, status: Status) -> None: ...
+    def on_failure(self, error: BaseException) -> None: ...
+
+
+def _nothing() -> None:
+    """Do nothing; used to request a tick."""
+
+
+class RaftThread:
+    """Run the core in a thread, and implement its `Host`."""
+
+    def __init__(
+        self, config: RaftConfig, inbox: LoopBridge, listener: Listener, supports: Callable[[bytes], bool]
+    ) -> None:
+        self._config = config
+        self.supports = supports
+        self._inbox = inbox
+        self._listener = listener
+        self._callbacks: list[Call] = []
+        self._calls: collections.deque[Callable[[], None]] = collections.deque()
+        self._armed = False
+        self._has_handled_event = False
+        self._started: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
+        self._writer = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-disk")
+
+    # Called from the event loop.
+
+    async def start(self) -> None:
+        """Open the log and start Raft. Raises `StartFailed` or disk errors. Cleans up if it is cancelled."""
+        self._thread.start()
+        started = asyncio.wrap_future(self._started)
+        try:
+            await asyncio.shield(started)
+        except asyncio.CancelledError:
+            await asyncio.wait({started})  # it can't be stopped before it has started
+            if started.exception() is None:
+                await self.stop()
+            raise
+
+    def do(self, call: Callable[[], None]) -> None:
+        """Run `call` in the Raft thread, followed by a tick. Thread-safe; does nothing after the thread has ended."""
+        self._calls.append(call)
+        if not self._armed:
+            self._armed = True
+            try:
+                self._loop.call_soon_threadsafe(self._tick)
+            except RuntimeError:
+                return
+
+    def submit(self, payload: bytes, token: Any) -> None:
+        self.do(lambda: self.core.submit(payload, token))
+
+    def change(self, voters: Collection[str], token: Any) -> None:
+        self.do(lambda: self.core.change(voters, token))
+
+    def read(self, token: Any) -> None:
+        self.do(lambda: self.core.read(token))
+
+    def transfer(self, to: str | None = None) -> None:
+        self.do(lambda: self.core.transfer(to))
+
+    def set_address(self, node: str, address: str) -> None:
+        self.do(lambda: self.links.set_address(node, address))
+
+    def write_snapshot(self, meta: SnapshotMeta, encode: Callable[[], Iterable[bytes]]) -> None:
+        """Write a snapshot and notify the core. Runs in a worker thread, and stops early if the Raft thread ends."""
+        try:
+            for _ in self.snapshots.write(meta, encode()):
+                if self._ended.done():
+                    return
+        except Exception as error:
+            log.warning("snapshot failed", index=meta.index, error=repr(error))
+            self.do(lambda: self.core.snapshot_failed(meta))
+        else:
+            log.info("snapshot made", index=meta.index)
+            self.do(lambda: self.core.snapshot_written(meta))
+
+    async def stop(self) -> None:
+        """Close everything. Idempotent."""
+        self.do(self._end)
+        await asyncio.to_thread(self._thread.join)
+
+    # In the thread.
+
+    def _run(self) -> None:
+        try:
+            with asyncio.Runner() as runner:
+                runner.run(self._main())
+        except BaseException as error:
+            if not self._started.done():
+                self._started.set_exception(error)
+            else:
+                self._inbox.post([partial(self._listener.on_failure, error)])
+
+    async def _main(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._ended: asyncio.Future[None] = self._loop.create_future()
+        self._loop.set_exception_handler(self._unhandled)
+        config = self._config
+        try:
+            config.folder.mkdir(parents=True, exist_ok=True)
+            disk = Disk(config.folder)
+            self.snapshots = Snapshots(disk)
+            latest = self.snapshots.latest
+            base = (latest.index, latest.term) if latest else None
+            wal = Wal(disk, base=base, entropy=os.urandom)
+        except OSError as error:
+            raise StartFailed(
+                f"The log in {config.folder} cannot be used: {error.strerror or error}. Repair that folder, or choose another "
+                "with --data."
+            ) from error
+        sockets = Sockets(self._after_socket_event, config.admission, config.peers)
+        self.links = PeerConnections(
+            config.me,
+            secret=config.secret,
+            port=config.listen.getsockname()[1],
+            wire=sockets,
+            clock=now,
+            entropy=os.urandom,
+            on_connected=lambda peer: self.core.connected(peer),
+            on_disconnected=lambda peer: self.core.disconnected(peer),
+            on_messages=self._receive,
+        )
+        sockets.attach(self.links)
+        for node, address in config.addresses.items():
+            self.links.set_address(node, address)
+        self.core = Core(
+            config.me,
+            found=(config.me,) if config.found else (),
+            wal=wal,
+            snapshots=self.snapshots,
+            links=self.links,
+            host=self,
+            random=random.SystemRandom().random,
+            timing=config.timing,
+            compact_entries=config.compact_entries,
+            keep_entries=config.compact_entries // 4,
+        )
+        self._timer = self._loop.call_later(config.timing.tick_s, self._tick)
+        await sockets.start(config.listen)
+        try:
+            self._tick()
+            self._started.set_result(None)
+            await self._ended
+        finally:
+            self._timer.cancel()
+            self._inbox.post(self._callbacks)
+            self.links.close()
+            await sockets.close()
+            self.core.close()
+            self._writer.shutdown()
+
+    def _receive(self, peer: str, messages: list[Message]) -> None:
+        self._has_handled_event = True
+        if self.core.receive(peer, messages):
+            self._arm()
+
+    def _after_socket_event(self) -> None:
+        """Schedule a tick, unless the event has brought messages: then the core has decided that."""
+        if not self._has_handled_event:
+            self._arm()
+        self._has_handled_event = False
+
+    def _arm(self) -> None:
+        """Schedule a tick after the inputs that have already arrived."""
+        if not self._armed:
+            self._armed = True
+            self._loop.call_soon(self._tick)
+
+    def _tick(self) -> None:
+        self._armed = False  # before reading the queue, so that no later call is missed
+        if self._ended.done():
+            return
+        try:
+            while self._calls:
+                self._calls.popleft()()
+            self.links.tick()
+            again = self.core.tick()
+        except Exception as error:
+            self._fail(error)
+            return
+        if self._callbacks:
+            events, self._callbacks = self._callbacks, []
+            self._inbox.post(events)
+        self._timer.cancel()
+        self._timer = self._loop.call_later(self.core.pause(), self._tick)
+        if again:
+            self._arm()
+
+    def _unhandled(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        self._fail(context.get("exception") or RuntimeError(context["message"]))
+
+    def _fail(self, error: BaseException) -> None:
+        if not self._ended.done():
+            self._ended.set_exception(error)
+
+    def _end(self) -> None:
+        if not self._ended.done():
+            self._ended.set_result(None)
+
+    # Callbacks of the core.
+
+    def write(self, write: Write) -> None:
+        self._writer.submit(self._write, write)
+
+    def _write(self, write: Write) -> None:
+        """Run a write in the writer thread; a disk that is busy with downloads may need a second."""
+        try:
+            write.run()
+        except BaseException as error:
+            self.do(partial(self._fail, error))
+        else:
+            self.do(_nothing)
+
+    def apply(self, entries: Sequence[tuple[int, bytes]]) -> None:
+        self._callbacks.extend(partial(self._listener.on_entry, index, payload) for index, payload in entries)
+
+    def settle(self, token: Any, outcome: Outcome, error: Any) -> None:
+        self._callbacks.append(partial(self._listener.on_settled, token, outcome, error))
+
+    def restore(self, meta: SnapshotMeta) -> None:
+        self._callbacks.append(partial(self._listener.on_restore, self.snapshots.chunks(), meta.index))
+
+    def freeze(self, meta: SnapshotMeta) -> None:
+        self._callbacks.append(partial(self._listener.on_freeze, meta))
+
+    def changed(self, status: Status) -> None:
+        self._callbacks.append(partial(self._listener.on_status, status))

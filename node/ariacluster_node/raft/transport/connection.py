@@ -1,0 +1,329 @@
+"""One connection to a peer: a handshake, then frames of messages. Sans-IO and deterministic.
+
+Everything is prefixed with its length (4 bytes, big-endian). Each side sends one handshake message that contains a
+hello, and then frames. An empty frame is a ping. Nothing is parsed before it is authenticated. Invalid or oversized
+data closes only this connection.
+"""
+
+import enum
+import struct
+from collections.abc import Callable
+from typing import Protocol
+
+import msgspec
+
+from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Inconsistent, Message, decode
+from ariacluster_node.raft.transport.noise import TAG_BYTES, Cipher, Handshake, NotAuthentic
+
+VERSION = 1
+"""Version of the hello and the messages. It is read before the rest of the hello."""
+
+MAX_HANDSHAKE_BYTES = 256
+"""Largest message from a peer that is not authenticated yet."""
+
+MAX_NODE_ID_BYTES = 64
+
+HANDSHAKE_S = 3.0
+"""Time limit for the handshake."""
+
+DIAL_S = 4.0
+"""Time limit for connecting, in case the socket layer does not time out first."""
+
+PING_AFTER_S = 1.0
+SILENT_AFTER_S = 3.0
+"""Three lost pings mean a half-open connection. TCP alone would take minutes to notice."""
+
+MAX_BACKLOG_BYTES = 16 * 1024 * 1024
+"""Limit of unsent data. A peer that is this far behind does not read."""
+
+_LIST_HEADER_BYTES = 5
+"""Largest header of a frame's list of messages (MessagePack, array 32)."""
+
+_length = struct.Struct(">I")
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Stream(Protocol):
+    """A byte stream. Its methods never call the handler before they return."""
+
+    def write(self, data: bytes) -> None: ...
+
+    def close(self) -> None:
+        """Close immediately and discard unsent data. Idempotent."""
+
+    @property
+    def unsent(self) -> int:
+        """Bytes that the kernel has not taken yet."""
+
+
+class StreamHandler(Protocol):
+    """Events of a stream. A dialed one gets `opened` or `failed`. `lost` is called at most once, possibly after `close`."""
+
+    def opened(self, stream: Stream) -> None: ...
+    def failed(self) -> None: ...
+    def received(self, data: bytes) -> None: ...
+    def lost(self) -> None: ...
+
+
+class Wire(Protocol):
+    def dial(self, address: str, handler: StreamHandler) -> None:
+        """`address` is host:port or [IPv6]:port. Never raises: `opened` or `failed` comes later."""
+
+
+class Hello(msgspec.Struct, frozen=True):
+    """Identity of the sender, encrypted in both handshake messages. `port`: where it listens, or 0."""
+
+    version: int
+    node: str
+    port: int
+
+
+class _Version(msgspec.Struct, frozen=True):
+    version: int
+
+
+_decode_version = msgspec.msgpack.Decoder(_Version).decode
+_decode_hello = msgspec.msgpack.Decoder(Hello).decode
+
+
+class State(enum.Enum):
+    DIALING = enum.auto()
+    HANDSHAKING = enum.auto()
+    ESTABLISHED = enum.auto()
+    CLOSED = enum.auto()
+
+
+class Owner(Protocol):
+    """Callbacks of a connection, called only from `opened`, `failed`, `received` and `lost`."""
+
+    def refuses(self, link: "PeerConnection", peer: str) -> str | None:
+        """Return a reason to reject `peer` after its hello, if there is one."""
+
+    def established(self, link: "PeerConnection") -> None: ...
+    def on_received(self, link: "PeerConnection", messages: list[Message]) -> None: ...
+    def closed(self, link: "PeerConnection", reason: str, *, suspect: bool) -> None:
+        """Report a closed connection. `suspect`: the peer misbehaved, which should be logged."""
+
+
+class PeerConnection:
+    """Implement `StreamHandler`. `peer`: the dialed node, or the one named in the hello; authenticated once established."""
+
+    def __init__(
+        self,
+        owner: Owner,
+        hello: Hello,
+        handshake: Handshake,
+        clock: Callable[[], float],
+        *,
+        where: str,
+        peer: str | None = None,
+        stream: Stream | None = None,
+    ) -> None:
+        self.where = where  # the address that was dialed, or the host that it came from
+        self.peer = peer
+        self.port = 0
+        self.dialed = stream is None
+        self.state = State.DIALING if stream is None else State.HANDSHAKING
+        self.established_at = 0.0
+        self._owner = owner
+        self._hello = hello
+        self._handshake = handshake
+        self._clock = clock
+        self._stream = stream
+        self._sending: Cipher
+        self._receiving: Cipher | None = None
+        self._held = bytearray()  # start of an incomplete frame
+        self._due_bytes = 0  # bytes needed before parsing can continue
+        self._queue: list[msgspec.Raw] = []
+        self._queued_bytes = 0
+        self._sent_at = self._received_at = self._since = clock()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the stream is open."""
+        return self.state in (State.HANDSHAKING, State.ESTABLISHED)
+
+    # Events of the stream.
+
+    def opened(self, stream: Stream) -> None:
+        if self.state is not State.DIALING:
+            stream.close()
+            return
+        self._stream = stream
+        self.state = State.HANDSHAKING
+        self._since = self._clock()
+        stream.write(_framed(self._handshake.write(_encode(self._hello))))
+
+    def failed(self) -> None:
+        self._end("it cannot be reached")
+
+    def lost(self) -> None:
+        if self.dialed and self.state is State.HANDSHAKING:
+            self._end(
+                "it closed during the handshake: if this repeats, it has another key or is not a node", suspect=True
+            )
+        else:
+            self._end("the connection was lost")
+
+    def received(self, data: bytes) -> None:
+        """Parse received bytes and deliver complete frames, until the connection is closed."""
+        if not self.is_open:
+            return
+        self._received_at = self._clock()
+        chunk: bytes | bytearray = data
+        if self._held:
+            self._held += data
+            if len(self._held) < self._due_bytes:
+                return
+            chunk = self._held
+        position, end = 0, len(chunk)
+        self._due_bytes = _length.size
+        try:
+            with memoryview(chunk) as view:
+                while end - position >= _length.size:
+                    (size,) = _length.unpack_from(view, position)
+                    known = self.state is State.ESTABLISHED
+                    if not TAG_BYTES <= size <= (MAX_FRAME_BYTES + TAG_BYTES if known else MAX_HANDSHAKE_BYTES):
+                        self._end("it sent an invalid frame", suspect=True)
+                        return
+                    start, after = position + _length.size, position + _length.size + size
+                    if after > end:
+                        self._due_bytes = after - position
+                        break
+                    position = after  # before the callback, which may raise
+                    if self._receiving is None:
+                        self._continue_handshake(bytes(view[start:after]))
+                    else:
+                        self._read_frame(self._receiving.decrypt(view[start:after]))
+                    if not self.is_open:
+                        return
+        except NotAuthentic:
+            self._end("it does not have this cluster's key, or the bytes were changed on their way", suspect=True)
+        finally:
+            if not self.is_open:
+                self._held = bytearray()
+            elif position or chunk is data:
+                self._held = bytearray(memoryview(chunk)[position:])
+
+    # Called by the owner.
+
+    def send(self, message: Message) -> None:
+        """Queue it for `flush`. ValueError if it would not fit a frame."""
+        body = _encode(message)
+        if len(body) > MAX_FRAME_BYTES - _LIST_HEADER_BYTES:
+            raise ValueError(f"a message of {len(body)} bytes does not fit a frame")
+        self._queue.append(msgspec.Raw(body))
+        self._queued_bytes += len(body)
+
+    def flush(self) -> None:
+        """Send all queued messages in one write."""
+        queue, self._queue, self._queued_bytes = self._queue, [], 0
+        if not queue:
+            return
+        first, size = 0, _LIST_HEADER_BYTES
+        for place, body in enumerate(queue):
+            size += len(body)
+            if size > MAX_FRAME_BYTES:
+                self._write(_encode(queue[first:place]))
+                first, size = place, _LIST_HEADER_BYTES + len(body)
+        self._write(_encode(queue[first:] if first else queue))
+
+    @property
+    def backlog(self) -> int:
+        """Bytes queued and unsent."""
+        return self._queued_bytes + (self._stream.unsent if self._stream else 0)
+
+    def overdue(self, now: float) -> str | None:
+        """Return the reason if the connection has timed out. Sends a ping if it is idle."""
+        if self.state is State.ESTABLISHED:
+            if now - self._received_at >= SILENT_AFTER_S:
+                return "it sent nothing for 3 s"
+            if self.backlog > MAX_BACKLOG_BYTES:
+                return "it does not read what it is sent"
+            if now - self._sent_at >= PING_AFTER_S:
+                self._write(b"")
+        elif self.state is State.DIALING and now - self._since >= DIAL_S:
+            return "it cannot be reached"
+        elif self.state is State.HANDSHAKING and now - self._since >= HANDSHAKE_S:
+            return "it did not finish the handshake"
+        return None
+
+    def extend_timeouts(self, seconds: float, now: float) -> None:
+        """Extend the timeouts by the time for which this node was suspended."""
+        self._received_at = min(now, self._received_at + seconds)
+        self._since = min(now, self._since + seconds)
+
+    def close(self) -> None:
+        """Close immediately, without calling the owner."""
+        self.state = State.CLOSED
+        self._queue, self._queued_bytes = [], 0
+        if self._stream is not None:
+            self._stream.close()
+
+    # Internals.
+
+    def _continue_handshake(self, message: bytes) -> None:
+        payload = self._handshake.read(message)
+        reason = self._read_hello(payload)
+        if reason is not None:
+            self._end(reason, suspect=True)
+            return
+        if not self.dialed:
+            self._send_content(self._handshake.write(_encode(self._hello)))
+        self._sending, self._receiving = self._handshake.split()
+        if self.dialed:
+            # Send a frame at once: only that shows the responder that the handshake was not a replay.
+            self._write(b"")
+            self._establish()
+
+    def _read_hello(self, payload: bytes) -> str | None:
+        try:
+            version = _decode_version(payload).version
+            if version != VERSION:
+                return f"it speaks version {version} of the protocol, this node speaks {VERSION}: update the older one"
+            hello = _decode_hello(payload)
+        except msgspec.DecodeError:
+            return "its hello is invalid"
+        if not 0 < len(hello.node.encode()) <= MAX_NODE_ID_BYTES or not 0 <= hello.port <= 0xFFFF:
+            return "its hello is invalid"
+        reason = self._owner.refuses(self, hello.node)
+        if reason is None:
+            self.peer, self.port = hello.node, hello.port
+        return reason
+
+    def _read_frame(self, frame: bytes) -> None:
+        if self.state is State.HANDSHAKING:
+            self._establish()
+        if not frame or self.state is not State.ESTABLISHED:
+            return
+        try:
+            messages = decode(frame)
+        except (msgspec.DecodeError, RecursionError):
+            self._end("it sent a frame that does not decode: does it run another version?", suspect=True)
+            return
+        try:
+            self._owner.on_received(self, messages)
+        except Inconsistent as error:
+            self._end(f"it sent an impossible message: {error}", suspect=True)
+
+    def _establish(self) -> None:
+        self.state = State.ESTABLISHED
+        self.established_at = self._clock()
+        self._owner.established(self)
+
+    def _write(self, frame: bytes) -> None:
+        self._send_content(self._sending.encrypt(frame))
+
+    def _send_content(self, content: bytes) -> None:
+        assert self._stream is not None
+        self._sent_at = self._clock()
+        self._stream.write(_framed(content))
+
+    def _end(self, reason: str, *, suspect: bool = False) -> None:
+        if self.state is not State.CLOSED:
+            self.close()
+            self._owner.closed(self, reason, suspect=suspect)
+
+
+def _framed(content: bytes) -> bytes:
+    return _length.pack(len(content)) + content

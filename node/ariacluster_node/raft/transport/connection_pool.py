@@ -1,0 +1,328 @@
+"""Connections to all peers: when to dial, and which of two connections to keep. Sans-IO and deterministic.
+
+There is one connection per peer. Both ends may dial at the same time, and must choose the same one independently:
+
+* If different ends dialed, the connection dialed by the smaller node id is kept.
+
+* If the same end dialed twice, the newer connection is kept, because the dialer has given up the older one.
+
+* Once a connection is established, pending attempts are cancelled. They are not established at the other end either.
+
+So the smaller id dials at once. The larger one dials after a delay, in case the other does not know its address or a
+firewall allows only one direction.
+"""
+
+from collections.abc import Callable, Collection
+
+import structlog
+
+from ariacluster.protocol.quotas import oldest_of_greediest
+from ariacluster_node.raft.transport.connection import (
+    MAX_NODE_ID_BYTES,
+    VERSION,
+    Hello,
+    PeerConnection,
+    State,
+    Stream,
+    StreamHandler,
+    Wire,
+)
+from ariacluster_node.raft.transport.messages import Message
+from ariacluster_node.raft.transport.noise import Handshake
+
+__all__ = ["CONGESTED_BYTES", "PeerConnections", "Stream", "StreamHandler", "Wire"]
+
+CONGESTED_BYTES = 1024 * 1024
+"""Four full batches. More would only delay later messages."""
+
+MAX_UNAUTHENTICATED = 64
+"""Accepted streams that are not authenticated yet; a handshake takes milliseconds. Above it, the host with most loses one."""
+
+FIRST_RETRY_S = 0.2
+LAST_RETRY_S = 2.0
+LARGER_WAITS_S = 0.3
+STEADY_S = 2.0
+"""After a shorter connection, dialing is delayed. Otherwise two nodes with the same id would keep replacing each other."""
+
+SWEEP_S = 0.05
+"""Interval for checking timeouts."""
+
+SUSPEND_THRESHOLD_S = 1.0
+"""A longer gap between ticks means that this node was suspended, so the peers have not timed out."""
+
+MAX_WARNINGS = 1000
+
+REPLACED = "another member has its address now"
+"""Normal after a machine was set up again or DHCP reassigned the address, so it is not worth a warning."""
+
+log = structlog.get_logger()
+
+
+class _Peer:
+    """When to dial a node next."""
+
+    def __init__(self, due: float) -> None:
+        self.due = due
+        self.retry_s = FIRST_RETRY_S
+        self.attempt: PeerConnection | None = None
+
+
+class PeerConnections:
+    """All connections of this node. Callbacks are called only from `tick`, `close` and the stream handlers.
+
+    `on_connected` and `on_disconnected` alternate for each peer, with `on_messages` only between them. Exceptions of
+    callbacks propagate and leave the connections consistent.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        *,
+        secret: bytes,
+        port: int,
+        wire: Wire,
+        clock: Callable[[], float],
+        entropy: Callable[[int], bytes],
+        on_connected: Callable[[str], None],
+        on_disconnected: Callable[[str], None],
+        on_messages: Callable[[str, list[Message]], None],
+    ) -> None:
+        """`secret`: 32 bytes, the same on all nodes of this cluster and on no other. `port`: where others can dial this
+        node, 0 if nowhere. `clock`: monotonic seconds."""
+        if not 0 < len(me.encode()) <= MAX_NODE_ID_BYTES:
+            raise ValueError(f"a node id has 1 to {MAX_NODE_ID_BYTES} bytes")
+        self.me = me
+        self.addresses: dict[str, str] = {}
+        self._secret = secret
+        self._hello = Hello(VERSION, me, port)
+        self._wire = wire
+        self._clock = clock
+        self._entropy = entropy
+        self._on_connected = on_connected
+        self._on_disconnected = on_disconnected
+        self._on_messages = on_messages
+        self._serial = 0
+        self._serials: dict[PeerConnection, int] = {}  # all open connections, oldest first
+        self._unauthenticated: dict[PeerConnection, None] = {}  # those accepted and not authenticated, the oldest first
+        self._established: dict[str, PeerConnection] = {}
+        self._connected: frozenset[str] = frozenset()
+        self._unflushed: dict[PeerConnection, None] = {}
+        self._wanted: dict[str, _Peer] = {}
+        self._wants_everybody = False
+        self._logged: set[tuple[str, str]] = set()
+        self._swept_at = clock()
+        self._sweep_due = self._swept_at
+        self._is_closed = False
+
+    @property
+    def connected(self) -> frozenset[str]:
+        return self._connected
+
+    def accepted(self, stream: Stream, host: str) -> StreamHandler:
+        """A connection came in from `host`, an IP address."""
+        link = self._begin(host, stream=stream)
+        if self._is_closed:
+            self._forget(link)
+            return link
+        while len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
+            oldest = oldest_of_greediest({other: other.where for other in self._unauthenticated})
+            self._log_once(oldest.where, "too many unauthenticated connections are open: the oldest ones are closed")
+            self._forget(oldest)
+        self._unauthenticated[link] = None
+        return link
+
+    def set_address(self, node: str, address: str) -> None:
+        """Set the address at which `node` is dialed."""
+        if self.addresses.get(node) == address:
+            return
+        self._note_address(node, address)
+        peer = self._wanted.get(node)
+        if peer is not None:
+            if peer.attempt is not None:
+                self._forget(peer.attempt)
+            if self.me < node:
+                peer.due = self._clock()
+            peer.retry_s = FIRST_RETRY_S
+            self._sweep_due = self._clock()
+
+    def want(self, nodes: Collection[str] | None) -> None:
+        """Stay connected to these nodes, or to all known ones if None. Existing connections to others stay open."""
+        self._wants_everybody = nodes is None
+        wanted = set(self.addresses if nodes is None else nodes) - {self.me}
+        if wanted == self._wanted.keys():
+            return
+        for node, peer in self._wanted.items():
+            if node not in wanted and peer.attempt is not None:
+                self._forget(peer.attempt)
+        self._wanted = {node: self._wanted.get(node) or self._new_peer(node) for node in sorted(wanted)}
+        self._sweep_due = self._clock()
+
+    def send(self, node: str, message: Message) -> bool:
+        """Queue it for `flush`; False if there is no link. ValueError if it is longer than a frame."""
+        link = self._established.get(node)
+        if link is None:
+            return False
+        link.send(message)
+        self._unflushed[link] = None
+        return True
+
+    def flush(self) -> None:
+        """Send all queued messages, in one frame per peer if they fit."""
+        unflushed, self._unflushed = self._unflushed, {}
+        for link in unflushed:
+            link.flush()
+
+    def congested(self, node: str) -> bool:
+        """Return whether more than `CONGESTED_BYTES` are unsent, or there is no connection."""
+        link = self._established.get(node)
+        return link is None or link.backlog > CONGESTED_BYTES
+
+    def tick(self) -> None:
+        """Handle timeouts and dial. Call this after every input and several times a second."""
+        now = self._clock()
+        if now < self._sweep_due or self._is_closed:
+            return
+        asleep, self._swept_at, self._sweep_due = now - self._swept_at, now, now + SWEEP_S
+        for link in list(self._serials):
+            if asleep > SUSPEND_THRESHOLD_S:
+                link.extend_timeouts(asleep, now)
+            reason = None if link.state is State.CLOSED else link.overdue(now)
+            if reason is not None:
+                link.close()
+                self.closed(link, reason, suspect=False)
+        for node, peer in list(self._wanted.items()):
+            if peer.attempt is None and now >= peer.due and node not in self._established and node in self.addresses:
+                self._dial(node, peer)
+
+    def close(self) -> None:
+        """Close all connections and stop dialing."""
+        self._is_closed = True
+        links = list(self._serials)
+        for link in links:
+            link.close()
+        for link in links:
+            self.closed(link, "this node stops", suspect=False)
+
+    # Callbacks of the connections (`Owner`).
+
+    def refuses(self, link: PeerConnection, peer: str) -> str | None:
+        if peer == self.me:
+            return "it has the id of this node: is it this node, or was a data folder copied?"
+        if link.peer is not None and link.peer != peer:
+            return REPLACED
+        return None
+
+    def established(self, link: PeerConnection) -> None:
+        node = link.peer
+        assert node is not None
+        self._unauthenticated.pop(link, None)
+        rival = self._established.get(node)
+        if rival is not None and not self._outranks(link, rival, node):
+            self._forget(link)
+            return
+        if not link.dialed and link.port:
+            host = f"[{link.where}]" if ":" in link.where else link.where
+            self._note_address(node, f"{host}:{link.port}")
+        peer = self._wanted.get(node)
+        attempt = peer.attempt if peer else None
+        if peer is not None:
+            peer.attempt = None
+        if attempt is not None and attempt is not link:
+            self._forget(attempt)
+        if rival is not None:
+            self._forget(rival)
+            self._replace(node, None)
+            try:
+                self._on_disconnected(node)
+            except BaseException:
+                self._forget(link)  # otherwise it would leak
+                raise
+            if link.state is State.CLOSED or node in self._established:
+                return  # the callback has handled it
+        self._logged = {(peer_, what) for peer_, what in self._logged if peer_ not in (node, link.where)}
+        self._replace(node, link)
+        log.info("peer connected", node=node, where=link.where, dialed=link.dialed)
+        self._on_connected(node)
+
+    def on_received(self, link: PeerConnection, messages: list[Message]) -> None:
+        assert link.peer is not None
+        self._on_messages(link.peer, messages)
+
+    def closed(self, link: PeerConnection, reason: str, *, suspect: bool) -> None:
+        self._forget(link)
+        node = link.peer
+        if suspect and reason != REPLACED:
+            self._log_once(node or link.where, reason, where=link.where)
+        if node is None or self._established.get(node) is not link:
+            return
+        log.info("peer disconnected", node=node, where=link.where, reason=reason)
+        self._replace(node, None)
+        peer = self._wanted.get(node)
+        if peer is not None:
+            now = self._clock()
+            wait = 0.0 if self.me < node else LARGER_WAITS_S
+            if now - link.established_at >= STEADY_S:
+                peer.retry_s = FIRST_RETRY_S
+            else:
+                wait = max(wait, self._next_retry(peer))
+            peer.due = now + wait
+            self._sweep_due = now
+        self._on_disconnected(node)
+
+    # Internals.
+
+    def _outranks(self, link: PeerConnection, rival: PeerConnection, node: str) -> bool:
+        """Return whether the new `link` replaces the existing `rival`; see the module's docstring."""
+        if link.dialed != rival.dialed:
+            return link.dialed == (self.me < node)
+        return self._serials[link] > self._serials[rival]
+
+    def _note_address(self, node: str, address: str) -> None:
+        self.addresses[node] = address
+        if self._wants_everybody and node != self.me and node not in self._wanted:
+            self._wanted[node] = self._new_peer(node)
+
+    def _new_peer(self, node: str) -> _Peer:
+        return _Peer(self._clock() + (0.0 if self.me < node else LARGER_WAITS_S))
+
+    def _begin(self, where: str, *, node: str | None = None, stream: Stream | None = None) -> PeerConnection:
+        handshake = Handshake(stream is None, self._secret, entropy=self._entropy)
+        link = PeerConnection(self, self._hello, handshake, self._clock, where=where, peer=node, stream=stream)
+        self._serial += 1
+        self._serials[link] = self._serial
+        return link
+
+    def _dial(self, node: str, peer: _Peer) -> None:
+        # Count from the start of the attempt, so that a slow failure is retried at once.
+        peer.due = self._clock() + self._next_retry(peer)
+        peer.attempt = link = self._begin(self.addresses[node], node=node)
+        self._wire.dial(link.where, link)
+
+    def _next_retry(self, peer: _Peer) -> float:
+        """Return the next delay in seconds: exponential backoff with 25 % jitter."""
+        seconds, peer.retry_s = peer.retry_s, min(2 * peer.retry_s, LAST_RETRY_S)
+        return seconds * (1 - int.from_bytes(self._entropy(2)) / 65536 / 4)
+
+    def _replace(self, node: str, link: PeerConnection | None) -> None:
+        if link is None:
+            self._established.pop(node, None)
+        else:
+            self._established[node] = link
+        self._connected = frozenset(self._established)
+
+    def _forget(self, link: PeerConnection) -> None:
+        """Close and drop the connection. `_established` is updated separately, together with the callbacks."""
+        link.close()
+        self._serials.pop(link, None)
+        self._unauthenticated.pop(link, None)
+        peer = self._wanted.get(link.peer) if link.peer else None
+        if peer is not None and peer.attempt is link:
+            peer.attempt = None
+
+    def _log_once(self, peer: str, what: str, **more: str) -> None:
+        """Log each problem once, not once per attempt."""
+        if (peer, what) not in self._logged:
+            if len(self._logged) >= MAX_WARNINGS:
+                self._logged.clear()
+            self._logged.add((peer, what))
+            log.warning("peer rejected", peer=peer, reason=what, **more)

@@ -1,0 +1,112 @@
+"""Run the scheduler on the leader: wake up on changes, call `decisions.decide`, and propose its commands."""
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import TaskState
+from ariacluster.messages import to_text
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.scheduler import decisions
+from ariacluster_node.state import deadlines
+from ariacluster_node.state.commands import Assign, Command, Move, Refusal, Release
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.state.task_errors import TaskErrors
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent
+
+log = structlog.get_logger()
+
+
+SCHEDULE_INTERVAL = 0.5
+"""Maximum seconds between rounds: a node that stops reporting causes no event."""
+
+IDLE_INTERVAL_S = 60.0
+"""The same without unfinished tasks."""
+
+MIN_PAUSE_S = 0.005
+"""Seconds to collect events, so that tasks submitted together are assigned together."""
+
+
+class TaskScheduler:
+    """Assigns tasks. Runs on every node, but acts only on the leader. `node_timeout` (s) applies unless the cluster has one."""
+
+    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock, *, node_timeout: float) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._clock = clock
+        self._node_timeout = node_timeout
+        self._errors = TaskErrors(replica, fails=lambda task: task.state is TaskState.PENDING)
+        self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        # A refused assignment changes nothing, and would be refused again.
+        if applied is None or applied.changes or applied.members_changed or applied.settings_changed:
+            self._wake()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        await self._replica.knows_time.wait()
+        while True:
+            await self._wake.wait(self._pause(), at_least=MIN_PAUSE_S)
+            self._node_status.set_leading(self._replica.is_active_leader)
+            try:
+                if self._replica.is_active_leader and (commands := self._decide()):
+                    await self._propose(commands)
+                await self._errors.report()
+            except AriaClusterError as error:
+                log.warning("scheduling paused", reason=error.detail)
+
+    def _pause(self) -> float:
+        """Return the seconds until the next round. Tasks that are due but have no node yet wait for an event instead."""
+        table = self._replica.table
+        if not table.by_state[TaskState.PENDING] and not table.busy_nodes():
+            return IDLE_INTERVAL_S
+        due, now = table.queue.next_due(), self._clock.now()
+        return min(SCHEDULE_INTERVAL, (due - now) / 1000) if due is not None and due > now else SCHEDULE_INTERVAL
+
+    def _decide(self) -> list[Command]:
+        table = self._replica.table
+        node_timeout = self._node_timeout if table.settings.node_timeout is None else table.settings.node_timeout
+        now = self._clock.now()
+        if rewind := deadlines.check(table, now):
+            log.warning("time went back, correcting deadlines", seconds=(table.latest_at - now) // 1000)
+            return [rewind]
+        return decisions.decide(
+            table, self._node_status.views(), now, node_timeout=node_timeout, guard=self._errors.guard
+        )
+
+    async def _propose(self, commands: list[Command]) -> None:
+        """Commit the decisions. The next ones are made only after that, so no task is assigned twice."""
+        previous_nodes = {
+            command.task: self._node_of(command.task) for command in commands if isinstance(command, Move | Release)
+        }
+        for command, outcome in await self._errors.propose(commands):
+            match command:
+                case _ if isinstance(outcome, Refusal):
+                    log.info("assignment superseded", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]
+                case Assign():
+                    log.info("assigned", task=command.task, attempt=command.attempt, why=to_text(command.reason))
+                case Move():
+                    log.info(
+                        "moved",
+                        task=command.task,
+                        attempt=command.attempt,
+                        source=previous_nodes[command.task],
+                        to=self._replica.table.name_of(command.node),
+                        why=to_text(command.reason),
+                    )
+                case Release():
+                    log.warning(
+                        "released",
+                        task=command.task,
+                        attempt=command.attempt,
+                        source=previous_nodes[command.task],
+                        why=to_text(command.message),
+                    )
+
+    def _node_of(self, task: str) -> str:
+        """Return the name of the task's node."""
+        row = self._replica.table.tasks.get(task)
+        return self._replica.table.name_of(row.node) if row and row.node else ""

@@ -1,0 +1,340 @@
+"""Choose the node for a task and explain the choice, or why the task has to wait.
+
+The same state and reports always give the same answer.
+"""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from ariacluster.domain.member import NodeView
+from ariacluster.domain.origin_servers import Access, origins_of
+from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster.domain.task import FailureKind, Task
+from ariacluster.messages import message
+from ariacluster.units import format_size, format_wait
+from ariacluster_node.state.queue import Requirements, requirements_of
+from ariacluster_node.state.retry import SERVER_PROBLEMS
+from ariacluster_node.state.store import StateStore
+
+PREFETCH_TASKS = 2
+"""Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is
+committed."""
+
+MAX_PREFETCH_TASKS = 256
+"""Upper limit of prefetched tasks, for nodes that finish several within `PREFETCH_S`."""
+
+PREFETCH_S = 2.0
+"""Seconds of work to prefetch, by the node's completion rate or the known sizes. An assignment and the report of its
+end take some ten milliseconds each."""
+
+DEFAULT_SIZE = 50_000_000
+"""Assumed size of a task in bytes if it is unknown."""
+
+DEFAULT_SPEED = 5_000_000
+"""Assumed speed of a node in bytes per second until it has reached more."""
+
+BUSY_CPU = 90.0
+"""CPU load in percent from which a node counts as half as fast."""
+
+UNKNOWN_SPEED_SHARE = 1.0
+"""Relative speed of a node that has not downloaded anything yet: as fast as the fastest, so that it gets tasks and its
+speed becomes known."""
+
+MIN_SPEED_SHARE = 0.1
+"""Lowest relative speed: a slow origin must not keep a node from getting tasks."""
+
+
+class Candidate(NamedTuple):
+    """A node as placement sees it.
+
+    `load`: tasks assigned to it, running or not. `slots`: tasks that it runs at a time. `free`: bytes left on its disk
+    when all of them are complete. `remaining_bytes`: bytes that it still has to download, as far as known. `speed`:
+    recent peak speed relative to the fastest node; `rate`: the same in bytes per second. `last_assignment`: number of
+    its latest assignment.
+
+    `unavailable_reason`: why it takes no tasks, else empty. `open_slots`: how many more tasks it may get now.
+    `open_bytes`: beyond those, it may get tasks of known size up to this total.
+    """
+
+    view: NodeView
+    load: int
+    free: int
+    last_assignment: int = 0
+    speed: float = UNKNOWN_SPEED_SHARE
+    unavailable_reason: str = ""
+    open_slots: int = 0
+    open_bytes: int = 0
+    remaining_bytes: int = 0
+    slots: int = 0
+    rate: int = DEFAULT_SPEED
+
+    @property
+    def id(self) -> str:
+        return self.view.member.id
+
+    def completions_within(self, seconds: float) -> int:
+        """Return how many tasks it will complete in this time at its current rate."""
+        return _completions_within(self.view, seconds)
+
+    @property
+    def problem(self) -> str:
+        """The node's own description of what keeps it from working, or empty."""
+        return self.view.report.problem if self.view.report and self.view.online else ""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a new task would wait for a slot."""
+        return self.load >= self.slots
+
+    @property
+    def has_free_slot(self) -> bool:
+        """Whether a new task would start at once."""
+        return self.open_slots > 0 and not self.is_full
+
+    @property
+    def busy_for(self) -> float:
+        """Seconds until it has downloaded all that is assigned to it."""
+        return self.remaining_bytes / self.rate
+
+    @property
+    def is_available(self) -> bool:
+        """Whether it may get any task now."""
+        return self.open_slots > 0 or self.open_bytes > 0
+
+    def accepts(self, task: Task) -> bool:
+        """Return whether it may get this task now."""
+        return self.open_slots > 0 or 0 < task.size <= self.open_bytes
+
+    def matches(self, requirements: Requirements) -> bool:
+        """Return whether it has the required tags and is the required node."""
+        return self.view.member.may_run(requirements.node, requirements.tags)
+
+    def has_space_for(self, task: Task) -> bool:
+        """Return whether its disk has room for the whole task."""
+        return self.has_space(requirements_of(task))
+
+    def has_space(self, requirements: Requirements) -> bool:
+        """Return whether its disk has room for the whole file. Partial data that it already has is not deducted; the
+        node with that data always qualifies, and if its disk fills up, the task moves."""
+        return requirements.home == self.id or requirements.room <= max(0, self.free)
+
+    def with_task(self, task: Task, given: int) -> "Candidate":
+        """Return the candidate with one more task; `given` is the number of this assignment."""
+        left = self.slots + MAX_PREFETCH_TASKS - self.load - 1
+        return self._replace(
+            load=self.load + 1,
+            free=self.free - task.size,
+            last_assignment=given,
+            open_slots=max(0, self.open_slots - 1),
+            remaining_bytes=self.remaining_bytes + estimated_size(task),
+            open_bytes=max(0, self.open_bytes - task.size) if task.size and left > 0 else 0,
+        )
+
+    def without_task(self, task: Task) -> "Candidate":
+        """Return the candidate without a task that it has not started."""
+        return self._replace(
+            load=self.load - 1, free=self.free + task.size, remaining_bytes=self.remaining_bytes - estimated_size(task)
+        )
+
+
+def candidate(
+    view: NodeView, *, load: int, coming: int, given: int, settings: ClusterSettings, fastest: int = 0, unsized: int = 0
+) -> Candidate:
+    """Build a `Candidate`. `coming`: bytes that its tasks of known size will still write to its disk. `unsized`: number
+    of tasks of unknown size. `fastest`: peak speed of the fastest node (bytes/s)."""
+    report = view.report
+    free = report.disk_free - coming - settings.min_free if report else 0
+    speed = UNKNOWN_SPEED_SHARE
+    if report and report.peak_speed and fastest:
+        speed = max(MIN_SPEED_SHARE, report.peak_speed / fastest)
+    rate = int(speed * fastest) or DEFAULT_SPEED
+    unavailable = unavailable_reason(view, settings)
+    slots = settings.slots_of(view.member)
+    open_slots = open_bytes = 0
+    if report and not unavailable:
+        open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
+        if load < slots + MAX_PREFETCH_TASKS:
+            open_bytes = max(0, int(max(report.peak_speed, DEFAULT_SPEED) * PREFETCH_S) - coming)
+    remaining = max(0, coming) + unsized * DEFAULT_SIZE
+    return Candidate(view, load, free, given, speed, unavailable, open_slots, open_bytes, remaining, slots, rate)
+
+
+def estimated_size(task: Task) -> int:
+    """Return the known or assumed size in bytes."""
+    return task.size or DEFAULT_SIZE
+
+
+def _completions_within(view: NodeView, seconds: float) -> int:
+    completion_rate = view.report.completion_rate if view.report else 0.0
+    return int(
+        min(MAX_PREFETCH_TASKS - PREFETCH_TASKS, max(0.0, completion_rate * seconds))
+    )  # in this order NaN, too, comes out as 0
+
+
+def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
+    """Return why a node takes no task at all; empty if it does."""
+    member, report = view.member, view.report
+    if not view.online or report is None:
+        return message("unavailable.offline", node=member.name)
+    if member.witness:
+        return message("unavailable.witness", node=member.name)
+    if member.drain_until is not None:
+        return message("unavailable.draining", node=member.name)
+    if settings.slots_of(member) < 1:
+        return message("unavailable.slots", node=member.name)
+    if report.problem:
+        return message("unavailable.problem", node=member.name, problem=report.problem)
+    if report.evacuate or report.disk_free < settings.min_free:
+        return message("unavailable.disk", node=member.name, size=format_size(report.disk_free))
+    return ""
+
+
+class Choice(NamedTuple):
+    node: str
+    reason: str
+
+
+def choose(task: Task, candidates: Iterable[Candidate], strategy: Strategy = Strategy.LEAST_LOADED) -> Choice | None:
+    """Return the best node that has room and meets the task's requirements, with the reason for the choice."""
+    requirements = requirements_of(task)
+    available = [c for c in candidates if c.accepts(task) and c.matches(requirements) and c.has_space(requirements)]
+    if not available:
+        return None
+    best = min(available, key=lambda c: _rank(task, c, strategy))
+    return Choice(best.id, _placement_reason(task, best, strategy))
+
+
+def penalties(task: Task, c: Candidate) -> tuple[int, int]:
+    """Return what counts against the node even if it is idle, lower is better: failures of the task on this node, then
+    missing preferred tags. A busy or unreachable server does not count as a failure of the node."""
+    if not task.failures and not task.spec.prefer_tags:
+        return (0, 0)
+    here = [f for f in task.failures if f.node == c.id and f.kind not in SERVER_PROBLEMS]
+    at_fault = sum(f.kind is FailureKind.NODE or f.ran >= 0 for f in here)
+    missing = sum(c.view.member.tags.get(key) != value for key, value in task.spec.prefer_tags.items())
+    return (at_fault + len(here) // 2, missing)
+
+
+def _rank(task: Task, c: Candidate, strategy: Strategy) -> tuple[object, ...]:
+    """Sort key, lower is better: penalties, a free slot, partial data on the node, then the strategy; ties go to the
+    node with much more free disk space."""
+    first = (*penalties(task, c), c.is_full)
+    match strategy:
+        case Strategy.ROUND_ROBIN:
+            return (*first, c.last_assignment, c.id)
+        case Strategy.RANDOM:
+            jitter = hashlib.blake2b(f"{task.id}/{task.attempt}/{c.id}".encode(), digest_size=8).digest()
+            return (*first, jitter)
+    return (*first, not _has_bytes(task, c), _weight(task, c), -max(0, c.free).bit_length(), c.id)
+
+
+def _has_bytes(task: Task, c: Candidate) -> bool:
+    return (task.data_node or task.node) == c.id
+
+
+def _weight(task: Task, c: Candidate) -> float:
+    """Return the relative time that the node needs for its tasks including this one, by slots, speed and CPU load."""
+    report = c.view.report
+    cpu = 0.5 if report and report.cpu > BUSY_CPU else 1.0
+    return (c.remaining_bytes + estimated_size(task)) / (c.slots * c.speed * cpu)
+
+
+def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
+    member = c.view.member
+    free = max(0, c.slots - c.load)
+    parts = [message("placement.slots", free=free, n=c.slots) if free else "placement.next"]
+    match strategy:
+        case Strategy.ROUND_ROBIN:
+            parts.append("placement.rotation")
+        case Strategy.RANDOM:
+            parts.append("placement.random")
+    if task.data_node == c.id:
+        parts.append("placement.data")
+    elif task.node == c.id and task.attempt:
+        parts.append("placement.before")
+    if c.view.report:
+        if c.view.report.peak_speed:
+            parts.append(message("placement.speed", speed=f"{format_size(c.view.report.peak_speed)}/s"))
+        parts.append(message("placement.disk", size=format_size(c.view.report.disk_free)))
+    wanted = task.spec.tags | task.spec.prefer_tags
+    has = [f"{key}={value}" for key, value in sorted(wanted.items()) if member.tags.get(key) == value]
+    if has:
+        parts.append(message("placement.tags", tags=has))
+    elif strategy is Strategy.TAGS and task.spec.prefer_tags:
+        parts.append("placement.no_tags")
+    return message("placement.chosen", node=member.name, reasons=parts)
+
+
+def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str = "") -> str:
+    """Return why a pending task has no node yet. `held`: why its origins cannot be used now, or
+    empty."""
+    if task.not_before > now:
+        return _waiting_reason(task, now)
+    requirements = requirements_of(task)
+    matching = [c for c in candidates if c.matches(requirements)]
+    if not candidates:
+        return "waiting.no_nodes"
+    if requirements.node is not None and not matching:
+        return message("waiting.pinned", node=requirements.node)
+    if not matching:
+        tags = [f"{key}={value}" for key, value in requirements.tags]
+        return message("waiting.tags", n=len(tags), tags=tags)
+    fit = [c for c in matching if not c.unavailable_reason]
+    if not fit:
+        return message("waiting.unavailable", reasons=[c.unavailable_reason for c in matching])
+    with_space = [c for c in fit if c.has_space(requirements)]
+    if not with_space:
+        available = [
+            message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in fit
+        ]
+        return message("waiting.disk", size=format_size(task.size), nodes=available)
+    if held:
+        return held
+    if not any(c.accepts(task) for c in with_space):
+        return "waiting.busy"
+    if offline := [c.view.member.name for c in candidates if c.id == task.data_node and not c.view.online]:
+        return message("waiting.data", node=offline[0])
+    return "waiting.scheduler"
+
+
+def _waiting_reason(task: Task, now: int) -> str:
+    wait = format_wait((task.not_before - now) / 1000)
+    if task.spec.not_before >= task.not_before:
+        return message("waiting.starts", time=wait)
+    return (
+        message("waiting.retry", reason=task.reason, time=wait) if task.reason else message("waiting.next", time=wait)
+    )
+
+
+def origin_wait_reason(table: StateStore, task: Task, now: int) -> str:
+    """Return why the task's origins cannot be used now, as a sentence, or empty if they can."""
+    if away := _unreachable_reason(table, task, now):
+        return away
+    for origin in origins_of(task.spec):
+        if (hold := table.origins.get(origin)) and hold.until > now:
+            return message("waiting.throttled", server=origin, time=format_wait((hold.until - now) / 1000))
+        limit = table.settings.limit_of(origin)
+        if limit and table.connections_to(origin) >= limit:
+            return message("waiting.limit", server=origin, n=limit)
+    return ""
+
+
+def _unreachable_reason(table: StateStore, task: Task, now: int) -> str:
+    """Return a sentence if no node can reach the task's servers, with the time of the next attempt."""
+    if not table.absences:
+        return ""
+    origins, spec = origins_of(task.spec), task.spec
+    matching = [
+        m
+        for m in table.members.values()
+        if not (m.witness or m.lost_since or m.vote_released)
+        and spec.node in (None, m.id, m.name)
+        and all(m.tags.get(key) == value for key, value in spec.tags.items())
+    ]
+    if not matching or any(table.access_of(m.id, origins, now) is not Access.NONE for m in matching):
+        return ""
+    next_try = min((a.until for o in origins for a in table.absences[o].values() if a.until > now), default=now)
+    if any(table.probes(m.id, origins) for m in matching) or next_try <= now:
+        return message("waiting.probe", servers=origins)
+    return message("waiting.unreachable", servers=origins, time=format_wait((next_try - now) / 1000))

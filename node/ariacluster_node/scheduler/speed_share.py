@@ -1,0 +1,67 @@
+"""This node's share of the cluster's speed limit."""
+
+from ariacluster.domain.speed_limit import Use, current_limit, divide
+from ariacluster.time_zones import week_minute
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+
+SHARE_VALID_S = 5.0
+"""Seconds for which a share applies. Then the node takes an equal one, with which all nodes together keep the limit."""
+
+
+class SpeedShares:
+    """The leader divides the limit by what each node can use. The others get their share with its overviews."""
+
+    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._clock = clock
+        self._shares: dict[str, int] = {}
+        self._received_at = float("-inf")
+
+    def update(self) -> int:
+        """Return this node's share in bytes/s; 0: no limit. Call it once per second."""
+        limit, me = self._limit(), self._replica.node_id
+        if not limit:
+            self._shares = {}
+            return 0
+        self._node_status.keep_watching()
+        if self._replica.is_active_leader:
+            self._divide(limit)
+        elif self._clock.monotonic() - self._received_at > SHARE_VALID_S:
+            self._shares = {}
+        return min(limit, self._shares.get(me, self._equal(limit)))
+
+    def share_of(self, node: str) -> int:
+        """Return what the leader grants a node; 0: nothing decided."""
+        return self._shares.get(node, 0)
+
+    def receive(self, share: int) -> None:
+        """Store this node's share, as the leader sent it."""
+        if share > 0:
+            self._shares = {self._replica.node_id: share}
+            self._received_at = self._clock.monotonic()
+
+    def _limit(self) -> int:
+        settings = self._replica.table.settings
+        return current_limit(settings, week_minute(self._clock.now(), settings.time_zone))
+
+    def _equal(self, limit: int) -> int:
+        workers = sum(not member.witness for member in self._replica.table.members.values())
+        return max(1, limit // max(1, workers))
+
+    def _divide(self, limit: int) -> None:
+        """Nodes that don't report may still download with an equal share, until they are lost."""
+        views = [view for view in self._node_status.views() if not view.member.witness]
+        silent = sum(not view.online and not view.member.lost_since for view in views)
+        uses = {
+            view.member.id: Use(
+                view.report.download_speed,
+                self._shares.get(view.member.id, 0),
+                any(progress.active for progress in view.report.tasks.values()),
+            )
+            for view in views
+            if view.online and view.report
+        }
+        self._shares = divide(max(len(uses), limit - silent * self._equal(limit)), uses)

@@ -1,0 +1,65 @@
+"""Detect downloads that make no progress, and choose those that give up their slots."""
+
+from collections.abc import Mapping
+
+from ariacluster.domain.member import Member
+from ariacluster.messages import message
+from ariacluster.units import format_wait
+from ariacluster_node.aria2.crashes import AttemptRef
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import Withdraw
+from ariacluster_node.state.store import StateStore
+
+MIN_PROGRESS_BYTES = 64 * 1024
+"""Fewer bytes don't count as progress: some servers send a byte per second."""
+
+
+def stall_reason(seconds: float, connections: int) -> str:
+    """Describe a download without progress."""
+    return message("released.stalled" if connections else "released.no_peers", time=format_wait(seconds))
+
+
+class StallTracker:
+    """Measure how long downloads have made no progress. All times are monotonic, in seconds."""
+
+    def __init__(self) -> None:
+        self._marks: dict[AttemptRef, tuple[int, float]] = {}
+        """Bytes and time of the last progress."""
+
+    def observe(self, completed: Mapping[AttemptRef, int], now: float) -> None:
+        """Record the bytes that the running downloads have. Others are forgotten."""
+        marks = {}
+        for run, size in completed.items():
+            known = self._marks.get(run)
+            moved = known is None or not 0 <= size - known[0] < MIN_PROGRESS_BYTES
+            marks[run] = (size, now) if moved or known is None else known
+        self._marks = marks
+
+    def stalled_for(self, run: AttemptRef, now: float) -> float:
+        """Return the seconds since the last progress; 0 if the download does not run."""
+        return now - self._marks[run][1] if run in self._marks else 0.0
+
+    def release_slots(
+        self, table: StateStore, node: str, running: Mapping[AttemptRef, Download], now: float
+    ) -> list[Withdraw]:
+        """Return commands that free one slot for each waiting task, beginning with the download that stalled first."""
+        timeout = table.settings.stall_timeout
+        stalled = {run: seconds for run in running if (seconds := self.stalled_for(run, now)) >= timeout}
+        member = table.members.get(node)
+        if not stalled or member is None or len(running) < table.settings.slots_of(member):
+            return []
+        longest = sorted(stalled, key=lambda run: (-stalled[run], run))[: _count_waiting(table, member)]
+        return [
+            Withdraw(
+                run.task_id, run.attempt, stall_reason(stalled[run], running[run].connections), round(timeout * 1000)
+            )
+            for run in longest
+        ]
+
+
+def _count_waiting(table: StateStore, member: Member) -> int:
+    """Return how many tasks wait for a slot of this node. Unassigned tasks count as one, so that slots are released
+    one at a time."""
+    return table.idle_count(member.id) or int(
+        any(member.may_run(group.node, group.tags) for group in table.queue.groups)
+    )

@@ -1,1 +1,0 @@
-"""Application logic, one service per module. Services use the domain and the ports, but no adapters."""

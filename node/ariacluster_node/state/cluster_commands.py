@@ -1,0 +1,236 @@
+"""Handlers of the commands about members, settings and whole clusters. Called only by `ClusterState.apply`.
+
+Each takes the state, the command and the proposer's time (ms), and returns None or the reason why nothing changed.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.history import Kind
+from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.settings import settings_hash
+from ariacluster.domain.traffic_usage import add_usage, merge_usage
+from ariacluster.messages import message
+from ariacluster_node.state import deadlines, merge
+from ariacluster_node.state.commands import (
+    Drain,
+    ImportCluster,
+    ImportHistory,
+    ImportMember,
+    ImportRemovals,
+    ImportTask,
+    ImportUsage,
+    MarkLost,
+    MarkNotified,
+    MergeInto,
+    Outcome,
+    RecordIncident,
+    RecordLeader,
+    RecordMerge,
+    RecordUsage,
+    Refusal,
+    Register,
+    ReleaseVote,
+    RewindDeadlines,
+    SetNodeLimits,
+    Undrain,
+    Unregister,
+    UpdateSettings,
+)
+from ariacluster_node.state.store import StateStore
+
+
+def _register(state: StateStore, command: Register, at: int) -> Outcome:
+    known = state.members.get(command.member.id)
+    state.put_member(
+        command.member.registered(known) if known else msgspec.structs.replace(command.member, joined_at=at)
+    )
+    if known is None:
+        state.note(Kind.NODE_JOINED, command.member.id)
+    elif known.vote_released and not command.member.vote_released:
+        state.note(Kind.NODE_BACK, command.member.id)
+    return None
+
+
+def _unregister(state: StateStore, command: Unregister, _at: int) -> Outcome:
+    member = state.members.get(command.node)
+    if member is None:
+        return _no_such_node(command.node)
+    if len(state.members) == 1:
+        return Refusal("conflict", message("refused.only_node", node=member.name))
+    state.note(Kind.NODE_LEFT, command.node)
+    state.drop_member(command.node)
+    return None
+
+
+def _mark_lost(state: StateStore, command: MarkLost, _at: int) -> Outcome:
+    return _update_member(
+        state, command.node, Kind.NODE_LOST if command.since else Kind.NODE_BACK, lost_since=command.since
+    )
+
+
+def _release_vote(state: StateStore, command: ReleaseVote, _at: int) -> Outcome:
+    return _update_member(state, command.node, Kind.NODE_STOPPED, vote_released=True)
+
+
+def _drain(state: StateStore, command: Drain, _at: int) -> Outcome:
+    return _update_member(state, command.node, Kind.NODE_DRAINED, drain_until=command.until)
+
+
+def _undrain(state: StateStore, command: Undrain, _at: int) -> Outcome:
+    return _update_member(state, command.node, Kind.NODE_UNDRAINED, drain_until=None)
+
+
+def _set_node_limits(state: StateStore, command: SetNodeLimits, _at: int) -> Outcome:
+    known = state.members.get(command.node)
+    if known is not None and command.expected not in (None, known.limits):
+        return Refusal("conflict", message("refused.limits_changed", node=known.name))
+    return _update_member(state, command.node, Kind.NODE_LIMITS_CHANGED, limits=command.limits)
+
+
+def _update_member(state: StateStore, node: str, kind: Kind, **fields: Any) -> Outcome:
+    known = state.members.get(node)
+    if known is None:
+        return _no_such_node(node)
+    if (changed := msgspec.structs.replace(known, **fields)) != known:
+        state.put_member(changed)
+        state.note(kind, node)
+    return None
+
+
+def _no_such_node(node: str) -> Refusal:
+    return Refusal("not_found", message("refused.no_node", node=node))
+
+
+def _record_leader(state: StateStore, command: RecordLeader, _at: int) -> Outcome:
+    if command.term > state.term:
+        state.term = command.term
+        state.note(Kind.LEADER_ELECTED, command.node, str(command.term))
+    return None
+
+
+def _record_incident(state: StateStore, command: RecordIncident, _at: int) -> Outcome:
+    state.note(command.kind, command.node, command.detail, max(0, command.age_ms), state.tasks.get(command.task))
+    return None
+
+
+def _update_settings(state: StateStore, command: UpdateSettings, _at: int) -> Outcome:
+    if command.expected_hash not in (0, settings_hash(state.settings)):
+        return Refusal("conflict", message("refused.settings_changed"))
+    if changed := command.settings.changed_fields(state.settings):
+        state.settings = command.settings
+        # Nobody is notified of events from before they asked for them.
+        known = {} if "notify_on" in changed else state.notified
+        state.notified = {target: known.get(target, state.history.seq) for target in state.settings.notify_targets}
+        state.note(Kind.SETTINGS_CHANGED, detail=", ".join(changed))
+    return None
+
+
+def _record_usage(state: StateStore, command: RecordUsage, _at: int) -> Outcome:
+    state.usage = add_usage(state.usage, command.usage)
+    return None
+
+
+def _mark_notified(state: StateStore, command: MarkNotified, _at: int) -> Outcome:
+    if state.notified.get(command.target) != command.expected:
+        return Refusal("conflict", "refused.notifications")
+    state.notified = state.notified | {command.target: command.seq}
+    return None
+
+
+def _import_member(state: StateStore, command: ImportMember, at: int) -> Outcome:
+    member, known = command.member, state.members.get(command.member.id)
+    if known is None:
+        state.put_member(msgspec.structs.replace(member, joined_at=at))
+    elif command.source not in state.merged_clusters and (known.limits, known.drain_until) == (NodeLimits(), None):
+        state.put_member(msgspec.structs.replace(known, limits=member.limits, drain_until=member.drain_until))
+    return None
+
+
+def _import_cluster(state: StateStore, command: ImportCluster, at: int) -> Outcome:
+    if command.cluster in state.merged_clusters:
+        return None
+    state.merged_clusters = state.merged_clusters | {command.cluster: False}
+    settings = merge.combine_settings(state.settings, command.settings)
+    if command.last_event is None:
+        state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
+        return _update_settings(state, UpdateSettings(settings), at)
+    state.history = state.history.shifted(max(0, min(command.last_event, 2**52 - state.history.seq)))
+    state.settings = settings
+    state.notified = dict.fromkeys(settings.notify_targets, state.history.seq)
+    state.note(Kind.CLUSTER_RECOVERED, detail=command.cluster)
+    return None
+
+
+def _import_history(state: StateStore, command: ImportHistory, _at: int) -> Outcome:
+    state.history = state.history.with_earlier(command.entries)
+    return None
+
+
+def _import_usage(state: StateStore, command: ImportUsage, _at: int) -> Outcome:
+    state.usage = merge_usage(state.usage, command.usage)
+    return None
+
+
+def _import_task(state: StateStore, command: ImportTask, _at: int) -> Outcome:
+    if command.row.id in state.removed_ids:
+        return Refusal("task_removed", message("refused.import_removed", id=command.row.id))
+    if not merge.has_valid_counters(command.row):
+        return Refusal("invalid_input", message("refused.counters", id=command.row.id))
+    state.latest_at = max(state.latest_at, command.row.updated_at)  # the other cluster had its own time
+    known = state.tasks.get(command.row.id)
+    if known is None:
+        state.put(msgspec.structs.replace(command.row, seq=state.next_seq))
+        state.next_seq += 1
+    elif (merged := msgspec.structs.replace(merge.resolve_conflict(known, command.row), seq=known.seq)) != known:
+        state.put(merged)
+    return None
+
+
+def _import_removals(state: StateStore, command: ImportRemovals, _at: int) -> Outcome:
+    for task_id in command.tasks:
+        if (task := state.tasks.get(task_id)) is not None:
+            state.drop(task, delete_files_on=command.deletions.get(task_id, ""))
+        else:
+            state.note_removed(task_id, command.deletions.get(task_id, ""))
+    return None
+
+
+def _record_merge(state: StateStore, command: RecordMerge, _at: int) -> Outcome:
+    state.merged_clusters = state.merged_clusters | {
+        command.cluster: command.complete or state.merged_clusters.get(command.cluster, False)
+    }
+    return None
+
+
+def _merge_into(state: StateStore, command: MergeInto, _at: int) -> Outcome:
+    state.successor = command.membership
+    state.note(Kind.CLUSTER_MERGED, detail=command.membership.cluster_id)
+    return None
+
+
+HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
+    Register: _register,
+    Unregister: _unregister,
+    MarkLost: _mark_lost,
+    ReleaseVote: _release_vote,
+    Drain: _drain,
+    Undrain: _undrain,
+    SetNodeLimits: _set_node_limits,
+    RecordLeader: _record_leader,
+    RecordIncident: _record_incident,
+    RewindDeadlines: deadlines.rewind,
+    UpdateSettings: _update_settings,
+    RecordUsage: _record_usage,
+    MarkNotified: _mark_notified,
+    ImportMember: _import_member,
+    ImportCluster: _import_cluster,
+    ImportHistory: _import_history,
+    ImportUsage: _import_usage,
+    ImportTask: _import_task,
+    ImportRemovals: _import_removals,
+    RecordMerge: _record_merge,
+    MergeInto: _merge_into,
+}

@@ -1,0 +1,528 @@
+"""Commands: the only way to change the replicated state.
+
+Clock readings and random values are taken before a command is proposed and are part of it. A `Proposal` is one log
+entry: its commands are applied in order, each with its own outcome. The proposal id makes it idempotent: proposed
+twice, it changes the state once and has the same outcomes.
+"""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import FailureKind, Result, Task, TaskSpec
+from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster_node.system.node_info import Membership
+
+
+class Submit(msgspec.Struct, frozen=True, tag="submit"):
+    """Add a task. The same id with the same spec changes nothing; with another spec the command is refused.
+
+    `paused`: the task waits until it is resumed. `reject_duplicate`: refuse it if another task that has neither failed nor
+    been canceled downloads the same file.
+    """
+
+    task: str
+    spec: TaskSpec
+    paused: bool = False
+    reject_duplicate: bool = False
+    request_hash: int = 0
+    """Identifies a request that may be repeated, also after the task was edited; 0 for others."""
+    resolve_delivery: bool = False
+    """For tasks of users: without `deliver_to`, the settings decide; with one that matches no node, the task is refused."""
+
+
+class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
+    """Record the file size in bytes (0: unknown) and the validator (ETag or Last-Modified) that the origin reported.
+
+    `links_hash` identifies the links that were requested (`hash_links`), because the task may have new ones by now; 0
+    matches any.
+    """
+
+    task: str
+    size: int = 0
+    validator: str = ""
+    links_hash: int = 0
+
+
+class Assign(msgspec.Struct, frozen=True, tag="assign"):
+    """Assign a pending task to `node`. `attempt` must be the next attempt number.
+
+    `transfer`: the node first fetches the partial data from the node that has it; otherwise that data is discarded.
+    """
+
+    task: str
+    attempt: int
+    node: str
+    reason: str
+    connections: int = 0
+    transfer: bool = False
+
+
+class Move(msgspec.Struct, frozen=True, tag="move"):
+    """Reassign a task to `node` in one step; fields as in `Assign`. `only_if_idle`: refuse once the current node has
+    started the download."""
+
+    task: str
+    attempt: int
+    node: str
+    reason: str
+    connections: int = 0
+    transfer: bool = False
+    only_if_idle: bool = False
+
+
+class HandoffDone(msgspec.Struct, frozen=True, tag="handoff_done"):
+    """The node of this attempt has fetched the partial data from the previous node, or gave up and starts from zero."""
+
+    task: str
+    attempt: int
+
+
+class Start(msgspec.Struct, frozen=True, tag="start"):
+    """aria2 started the download. `size` in bytes, 0 if unknown."""
+
+    task: str
+    attempt: int
+    size: int = 0
+
+
+class Complete(msgspec.Struct, frozen=True, tag="complete"):
+    """The node has downloaded, verified and published all files. `validator`: of the response that it saved."""
+
+    task: str
+    attempt: int
+    result: Result
+    validator: str = ""
+
+
+class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
+    """`node` has published all files for an attempt that was superseded, for example during a partition.
+
+    The files complete the task, and the current attempt is stopped.
+    """
+
+    task: str
+    attempt: int
+    node: str
+    result: Result
+
+
+class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """The consequences of a failed attempt; see `failure_commands`. Without a verdict, each node applies its own rules.
+
+    `give_up`: why the task fails; None: it is retried after `delay_ms`. `origin_delays_ms`: pause for each of its origins.
+    `counts`: towards `max_attempts`. `discard`: the partial data is useless. `clears_crashes`: the task did not cause
+    earlier crashes. `since`: see `Failure`.
+    """
+
+    give_up: str | None = None
+    delay_ms: int = 0
+    origin_delays_ms: tuple[int, ...] = ()
+    counts: bool = False
+    discard: bool = False
+    clears_crashes: bool = False
+    since: int = 0
+
+
+class Fail(msgspec.Struct, frozen=True, tag="fail"):
+    """The attempt failed. `jitter` in [0, 1) spreads the retries.
+
+    `retry_after`: the delay (ms) that the origin asked for, 0 if none. `fetched`: bytes downloaded so far. `hopeless`:
+    no retry can succeed, whatever the error code says, and the partial data is useless.
+    """
+
+    task: str
+    attempt: int
+    kind: FailureKind
+    code: int
+    message: str
+    jitter: float
+    retry_after: int = 0
+    fetched: int = 0
+    hopeless: bool = False
+    verdict: Verdict | None = None
+
+
+class Release(msgspec.Struct, frozen=True, tag="release"):
+    """Take an attempt back from a node that has been silent for `silent_ms` (ms); `message` says so for users.
+
+    `crashed`: the node may have crashed, and the task may be the cause.
+
+    `only_if_idle`: only if the node has not started the download. It is then not counted as a failure: the node is
+    online and its slot is needed for another task.
+    """
+
+    task: str
+    attempt: int
+    message: str
+    silent_ms: int = 0
+    only_if_idle: bool = False
+    crashed: bool = False
+    verdict: Verdict | None = None
+
+
+class Withdraw(msgspec.Struct, frozen=True, tag="withdraw"):
+    """Take an attempt back from a node that must not run it, because it lacks a required tag or the task is pinned to
+    another node, or whose slot another task needs, because this one makes no progress. This is not a failure, and the
+    next node gets the partial data. `delay_ms`: earliest next attempt. `discard`: the file has turned out too large for the
+    node, which must not get it back because of its first bytes."""
+
+    task: str
+    attempt: int
+    message: str
+    delay_ms: int = 0
+    discard: bool = False
+
+
+class UseSpare(msgspec.Struct, frozen=True, tag="use_spare"):
+    """End the attempt, and continue from the larger partial download on `node`, one of `Task.spare_nodes`."""
+
+    task: str
+    attempt: int
+    node: str
+
+
+class Pause(msgspec.Struct, frozen=True, tag="pause"):
+    task: str
+
+
+class Resume(msgspec.Struct, frozen=True, tag="resume"):
+    task: str
+
+
+class Retry(msgspec.Struct, frozen=True, tag="retry"):
+    """Retry a failed or canceled task. Its failures are cleared; its partial data is kept."""
+
+    task: str
+
+
+class Relink(msgspec.Struct, frozen=True, tag="relink"):
+    """Replace the links of a task with links to the same file, and retry it. Partial data is kept. `headers` None: keep
+    the current headers. `expected_hash`: see `Edit`; 0 for any spec."""
+
+    task: str
+    urls: tuple[str, ...]
+    headers: tuple[str, ...] | None = None
+    expected_hash: int = 0
+
+
+class Edit(msgspec.Struct, frozen=True, tag="edit"):
+    """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change.
+
+    `expected_hash`: `task.spec_hash` of the spec that the change is based on, so that concurrent changes are not lost.
+    `size`: new size in bytes, 0 if unknown, None if unchanged.
+    """
+
+    task: str
+    spec: TaskSpec
+    expected_hash: int
+    size: int | None = None
+
+
+class SetQueuePosition(msgspec.Struct, frozen=True, tag="set_queue_position"):
+    """Move an unfinished task within the queue. `position`: see `queue.queue_position`."""
+
+    task: str
+    position: int
+
+
+class Cancel(msgspec.Struct, frozen=True, tag="cancel"):
+    task: str
+
+
+class Remove(msgspec.Struct, frozen=True, tag="remove"):
+    """Delete the task, whatever its state. `data`: all nodes also delete its files, once they are online."""
+
+    task: str
+    data: bool = False
+
+
+class FilesDeleted(msgspec.Struct, frozen=True, tag="files_deleted"):
+    """The node has deleted the files of a task that was removed with its data, or whose files have moved."""
+
+    task: str
+
+
+class DropLocation(msgspec.Struct, frozen=True, tag="drop_location"):
+    """Forget the task's location with this `key`, unless it is the last one. `delete`: its node deletes the files."""
+
+    task: str
+    key: str
+    delete: bool = False
+
+
+class UseOrigin(msgspec.Struct, frozen=True, tag="use_origin"):
+    """The attempt cannot copy the file from another task, so the next one downloads it. `message` says why."""
+
+    task: str
+    attempt: int
+    message: str
+
+
+class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
+    """Revoke all links with which files of the task were shared."""
+
+    task: str
+
+
+class Register(msgspec.Struct, frozen=True, tag="register"):
+    """Add a member or update what changed about it."""
+
+    member: Member
+
+
+class Unregister(msgspec.Struct, frozen=True, tag="unregister"):
+    """Remove a member. The scheduler then releases its tasks, and the leader removes its vote. The last member cannot
+    be removed."""
+
+    node: str
+
+
+class Drain(msgspec.Struct, frozen=True, tag="drain"):
+    """Stop assigning tasks to the node and move its tasks to other nodes with their partial data: tasks that have not
+    started at once, the others if they are not finished by `until` (ms since the epoch)."""
+
+    node: str
+    until: int
+
+
+class Undrain(msgspec.Struct, frozen=True, tag="undrain"):
+    """Assign tasks to the node again."""
+
+    node: str
+
+
+class SetNodeLimits(msgspec.Struct, frozen=True, tag="set_node_limits"):
+    """Set slots and speed limits of a node, overriding its own configuration.
+
+    `expected`: the limits that the change is based on, so that concurrent changes are not lost; None matches any.
+    """
+
+    node: str
+    limits: NodeLimits
+    expected: NodeLimits | None = None
+
+
+class UpdateSettings(msgspec.Struct, frozen=True, tag="update_settings"):
+    """Replace the cluster settings.
+
+    `expected_hash`: `settings_hash` of the settings that the change is based on, so that concurrent changes are not
+    lost; 0 matches any.
+    """
+
+    settings: ClusterSettings
+    expected_hash: int = 0
+
+
+class RecordUsage(msgspec.Struct, frozen=True, tag="record_usage"):
+    """Add the bytes that a node has transferred since its last report to the statistics."""
+
+    usage: DayUsage
+
+
+class MarkNotified(msgspec.Struct, frozen=True, tag="mark_notified"):
+    """Record that `target` gets the events up to number `seq`. Refused unless its last one was `expected`, so that two
+    leaders can't both send them."""
+
+    target: str
+    expected: int
+    seq: int
+
+
+class ImportMember(msgspec.Struct, frozen=True, tag="import_member"):
+    """Add a member of the cluster `source`, which is merged into this one. If the member is here already, it gets its
+    limits and drain back, but only before `ImportCluster`: later ones may be outdated."""
+
+    member: Member
+    source: str = ""
+
+
+class ImportCluster(msgspec.Struct, frozen=True, tag="import_cluster"):
+    """Adopt those settings of another cluster that weren't changed in this one. Only the first import counts.
+
+    `last_event`: if this cluster was recovered from the other one, the number after which its history continues.
+    """
+
+    cluster: str
+    settings: ClusterSettings
+    last_event: int | None = None
+
+
+class ImportHistory(msgspec.Struct, frozen=True, tag="import_history"):
+    """Add events, the newest first, of the cluster that this one was recovered from."""
+
+    entries: tuple[Entry, ...]
+
+
+class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
+    """Import a day of another cluster's statistics. The larger of two numbers is kept: both may count the same bytes."""
+
+    usage: DayUsage
+
+
+class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
+    """Import a task of another cluster with its history and its running attempt; see `state_merge`."""
+
+    row: Task
+
+
+class ImportRemovals(msgspec.Struct, frozen=True, tag="import_removals"):
+    """Record tasks that were removed in another cluster, so that no other member of that cluster brings them back.
+
+    `deletions`: see `StateStore.removed_ids`.
+    """
+
+    tasks: tuple[str, ...]
+    deletions: dict[str, str] = {}
+
+
+class RecordMerge(msgspec.Struct, frozen=True, tag="record_merge"):
+    """Record that another cluster was merged into this one, so that its remaining members are admitted here.
+
+    `complete`: all of its tasks are here because its state was closed. Otherwise other members may still bring unknown
+    tasks.
+    """
+
+    cluster: str
+    complete: bool = False
+
+
+class MergeInto(msgspec.Struct, frozen=True, tag="merge_into"):
+    """Merge this cluster into another one. This is the last command of the log: later ones are refused, so that every
+    member exports the same state."""
+
+    membership: Membership
+
+
+class MarkLost(msgspec.Struct, frozen=True, tag="mark_lost"):
+    """Record that the leader has not heard from `node` since `since` (ms since the epoch), or with 0 that the node is
+    back."""
+
+    node: str
+    since: int
+
+
+class RecordLeader(msgspec.Struct, frozen=True, tag="record_leader"):
+    """Record in the history that `node` became leader in `term`."""
+
+    node: str
+    term: int
+
+
+class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
+    """Record in the history what `node` noticed `age_ms` ago. `task`: the task concerned, if any."""
+
+    kind: Kind
+    node: str
+    detail: str = ""
+    age_ms: int = 0
+    task: str = ""
+
+
+class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
+    """Correct the deadlines that were set at a later time than that of this proposal; see `deadlines`.
+    `longest_delay_ms`: of the cluster's own retries."""
+
+    longest_delay_ms: int
+
+
+class ReleaseVote(msgspec.Struct, frozen=True, tag="release_vote"):
+    """The node is shutting down and gives up its vote until it registers again."""
+
+    node: str
+
+
+TaskCommand = (
+    Submit
+    | SetFileInfo
+    | Assign
+    | Move
+    | HandoffDone
+    | Start
+    | Complete
+    | CompleteEarlier
+    | Fail
+    | Release
+    | Withdraw
+    | UseSpare
+    | Pause
+    | Resume
+    | Retry
+    | Relink
+    | Edit
+    | SetQueuePosition
+    | Cancel
+    | Remove
+)
+"""Commands that change one task."""
+
+MemberCommand = (
+    Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
+)
+"""Commands about the members."""
+
+MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | ImportRemovals | RecordMerge | MergeInto
+"""Commands that merge clusters."""
+
+Command = (
+    TaskCommand
+    | MemberCommand
+    | MergeCommand
+    | FilesDeleted
+    | DropLocation
+    | UseOrigin
+    | RevokeLinks
+    | UpdateSettings
+    | RecordUsage
+    | RecordIncident
+    | MarkNotified
+    | RewindDeadlines
+)
+
+COMMAND_VERSION = 1
+"""Newest command version that this program understands. Version 1 is everything up to the first release.
+
+After a release, raise it and add the command to `COMMAND_SINCE` when you add a command, or a field to a command or to a
+struct inside one. The command is refused until all members understand it.
+"""
+
+COMMAND_SINCE: dict[type, int] = {}
+"""The version that introduced a command; 1 if it is not listed."""
+
+
+def required_version(commands: Iterable[Command]) -> int:
+    """Return the command version that a node must understand to apply these commands."""
+    return max((COMMAND_SINCE.get(type(command), 1) for command in commands), default=1)
+
+
+class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """One log entry.
+
+    `at`: the proposer's clock (ms since the epoch). `node`: its node id. `requested_by`: the client that asked for the
+    change, empty if the cluster itself did. `version`: the command version that a node must understand to apply the
+    entry.
+    """
+
+    id: str
+    at: int
+    node: str
+    commands: tuple[Command, ...]
+    version: int = 1
+    requested_by: str = ""
+
+
+class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The reason why a command changed nothing; the same on every node. `code` is an error code (`errors`), `task` the
+    conflicting task and `field` the invalid input, if any."""
+
+    code: str
+    detail: str
+    task: str = ""
+    field: str = ""
+
+
+Outcome = Refusal | None
+"""None: the command took effect, now or earlier."""

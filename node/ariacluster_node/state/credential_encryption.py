@@ -1,0 +1,131 @@
+"""Encrypt task secrets before they enter the log, and decrypt them for aria2 and for requests to origin servers.
+
+The key is derived from the cluster's key: every member can decrypt the secrets, but a log, snapshot or backup doesn't
+reveal them. Encryption is deterministic, so that a repeated submission is recognized.
+"""
+
+import base64
+import binascii
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Protocol
+
+import msgspec
+import structlog
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from ariacluster.domain import task_validation
+from ariacluster.domain.errors import InvalidInput, NotReady, Unavailable
+from ariacluster.domain.task import Task, TaskSpec
+from ariacluster_node.state.snapshot import Snapshot
+from ariacluster_node.system import credentials as domain
+
+log = structlog.get_logger()
+
+
+class SecretCipher(Protocol):
+    """Encryption with a shared key of any length. Quick."""
+
+    def encrypt(self, key: bytes, text: str) -> str:
+        """Encrypt `text` deterministically. The result has only letters, digits, `-` and `_`."""
+
+    def decrypt(self, key: bytes, sealed: str) -> str:
+        """Decrypt `sealed`. `Unavailable` if it is damaged or was encrypted with another key."""
+
+
+KEY_BYTES = 64
+"""AES-256 twice: one half authenticates, the other encrypts."""
+
+PURPOSE = b"ariacluster secrets of tasks 1"
+
+
+class SivCipher:
+    """Implement `SecretCipher`."""
+
+    def encrypt(self, key: bytes, text: str) -> str:
+        sealed = _cipher(key).encrypt(text.encode(), [PURPOSE]) if text else _cipher(key).encrypt(b"\0", [PURPOSE])
+        return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
+
+    def decrypt(self, key: bytes, sealed: str) -> str:
+        try:
+            data = base64.b64decode(sealed + "=" * (-len(sealed) % 4), altchars=b"-_", validate=True)
+            text = _cipher(key).decrypt(data, [PURPOSE])
+        except (InvalidTag, binascii.Error, ValueError):
+            raise Unavailable("input.wrong_key") from None
+        return "" if text == b"\0" else text.decode()
+
+
+@lru_cache(maxsize=4)
+def _cipher(key: bytes) -> AESSIV:
+    return AESSIV(HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=PURPOSE).derive(key))
+
+
+class CredentialStore:
+    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
+
+    def __init__(self, cipher: SecretCipher, key: Callable[[], bytes | None]) -> None:
+        self._cipher = cipher
+        self._key = key
+
+    def encrypt(self, spec: TaskSpec) -> TaskSpec:
+        """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
+        encrypted = domain.map_secrets(spec, lambda secret: self._encrypt_secret(self._own_key(), secret))
+        if encrypted is not spec:
+            task_validation.check_stored(encrypted, spec)
+        return encrypted
+
+    def decrypt(self, spec: TaskSpec) -> TaskSpec:
+        """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
+        return domain.map_secrets(spec, lambda secret: self._decrypt_secret(self._own_key(), secret))
+
+    def encrypt_url(self, url: str) -> str:
+        """Encrypt all of a URL but its scheme."""
+        scheme, _, rest = url.partition("://")
+        return f"{scheme}://{self._encrypt_secret(self._own_key(), rest)}"
+
+    def decrypt_url(self, url: str) -> str:
+        """Reverse `encrypt_url`. Raises `InvalidInput` if that fails."""
+        scheme, _, rest = url.partition("://")
+        return f"{scheme}://{self._decrypt_secret(self._own_key(), rest)}"
+
+    def reencrypt(self, snapshot: Snapshot, old: bytes, new: bytes) -> Snapshot:
+        """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
+        they are; their tasks will fail and ask for them."""
+
+        def convert(secret: str) -> str:
+            try:
+                return self._encrypt_secret(new, self._decrypt_secret(old, secret))
+            except InvalidInput:
+                return secret
+
+        def convert_row(task: Task) -> Task:
+            spec = domain.map_secrets(task.spec, convert)
+            return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
+
+        targets = (target.partition("://") for target in snapshot.settings.notify_targets)
+        notify = " ".join(f"{scheme}://{convert(secret)}" for scheme, _, secret in targets)
+        return msgspec.structs.replace(
+            snapshot,
+            settings=msgspec.structs.replace(snapshot.settings, notify=notify),
+            tasks={task_id: convert_row(task) for task_id, task in snapshot.tasks.items()},
+        )
+
+    def _own_key(self) -> bytes:
+        key = self._key()
+        if key is None:
+            raise NotReady("cluster.not_joined")
+        return key
+
+    def _encrypt_secret(self, key: bytes, secret: str) -> str:
+        return domain.MARK + self._cipher.encrypt(key, secret)
+
+    def _decrypt_secret(self, key: bytes, secret: str) -> str:
+        if not domain.is_encrypted(secret):  # it was stored before it counted as a secret
+            return secret
+        try:
+            return self._cipher.decrypt(key, secret.removeprefix(domain.MARK))
+        except Unavailable:
+            raise InvalidInput("input.foreign_secret") from None

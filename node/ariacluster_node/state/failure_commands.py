@@ -1,0 +1,182 @@
+"""End failed attempts, and keep track of servers that are busy or unreachable.
+
+The rules in `retry` change between releases, but nodes of different releases must reach the same state. So the node that
+proposes a failure applies the rules (`with_verdict`), and the handlers only carry out its verdict.
+"""
+
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, Absence, Access, Origin, origins_of
+from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
+from ariacluster.messages import message
+from ariacluster_node.state import retry
+from ariacluster_node.state import retry as aria2_errors
+from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
+from ariacluster_node.state.store import StateStore
+
+MAX_HOLD_MS = 24 * 3_600_000
+"""Longest time that an origin can be on hold, whatever it asks for."""
+
+MAX_DELAY_MS = 365 * MAX_HOLD_MS
+"""Limit for the delays in a verdict, which is untrusted input."""
+
+
+def with_verdict(state: StateStore, command: Command, at: int) -> Command:
+    """Return the command with a verdict if it ends a running attempt with a failure; any other one as it is."""
+    if isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
+        task = state.current(command.task, command.attempt)
+        if isinstance(task, Task):
+            return msgspec.structs.replace(command, verdict=_judge(state, task, command, at))
+    return command
+
+
+def _judge(state: StateStore, task: Task, command: Fail | Release, at: int) -> Verdict:
+    settings = state.settings
+    if isinstance(command, Release):
+        failure, discard, origin_delays = _failure(task, command, at, 0), False, []
+        next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent=command.silent_ms)
+    else:
+        since = retry.since(task, command.kind, at, command.fetched, settings)
+        strikes = []
+        if command.kind is FailureKind.THROTTLED:
+            strikes = [_next_hold(state, origin, at).strikes for origin in origins_of(task.spec)]
+        elif command.kind is FailureKind.UNREACHABLE:
+            absences = [_next_absence(state, origin, task, at) for origin in origins_of(task.spec)]
+            strikes = [absence.strikes for absence in absences]
+            since = min(since, max([task.created_at, *(absence.since for absence in absences)]))
+        origin_delays = [retry.backoff(count, command.jitter, settings) for count in strikes]
+        failure, cause = _failure(task, command, at, since), aria2_errors.cause(command.code, command.message)
+        needs_link = command.kind is FailureKind.LINK  # keep the partial data for a new link
+        discard = command.hopeless or (cause.restart and not needs_link)
+        retryable = cause.retryable and not needs_link and not command.hopeless
+        is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
+        retryable &= not (is_first_contact and aria2_errors.is_tls_mismatch(command.message))
+        next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
+    return Verdict(
+        give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
+        delay_ms=next_step.not_before - at if isinstance(next_step, retry.RetryAt) else 0,
+        origin_delays_ms=tuple(origin_delays),
+        counts=retry.counts_as_attempt(task, failure),
+        discard=discard,
+        # It has run for long without a crash, so it did not cause the earlier ones either.
+        clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
+        since=failure.since,
+    )
+
+
+def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failure:
+    lost = Failure(attempt=task.attempt, node=task.node or "", at=at, kind=FailureKind.LOST, message=command.message)
+    if isinstance(command, Fail):
+        fetched = max(0, command.fetched)
+        return msgspec.structs.replace(lost, kind=command.kind, code=command.code, fetched=fetched, since=since)
+    if command.crashed and task.state is TaskState.DOWNLOADING:
+        return msgspec.structs.replace(lost, ran=max(0, at - command.silent_ms - task.updated_at))
+    return lost
+
+
+def fail(state: StateStore, command: Fail, at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    verdict = command.verdict or _judge(state, task, command, at)
+    delays = dict(zip(origins_of(task.spec), map(_limit_delay, verdict.origin_delays_ms), strict=False))
+    if command.kind is FailureKind.THROTTLED:
+        _throttle_origins(state, {origin: max(delay, command.retry_after) for origin, delay in delays.items()}, at)
+    elif command.kind is FailureKind.UNREACHABLE:
+        _record_unreachable(state, task, delays, at)
+    return _end_attempt(state, task, command, verdict, at)
+
+
+def release(state: StateStore, command: Release, at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    if not command.only_if_idle:
+        return _end_attempt(state, task, command, command.verdict or _judge(state, task, command, at), at)
+    if task.state is TaskState.DOWNLOADING:
+        return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
+    return state.move(task, "release", at, reason=command.message, not_before=0)
+
+
+def _end_attempt(state: StateStore, task: Task, command: Fail | Release, verdict: Verdict, at: int) -> Outcome:
+    earlier = task.failures
+    if verdict.clears_crashes:
+        earlier = tuple(msgspec.structs.replace(known, ran=-1) for known in earlier)
+    ended: dict[str, Any] = {
+        "failures": (*earlier, _failure(task, command, at, verdict.since))[-MAX_FAILURES:],
+        "failed_attempts": task.failed_attempts + verdict.counts,
+        **(NO_DATA if verdict.discard else {}),
+    }
+    if verdict.give_up is not None:
+        return state.move(task, "fail", at, reason=verdict.give_up, **ended)
+    due = at + _limit_delay(verdict.delay_ms)
+    return state.move(task, "release", at, reason=command.message, not_before=due, **ended)
+
+
+def _limit_delay(ms: int) -> int:
+    return max(0, min(ms, MAX_DELAY_MS))
+
+
+def _next_hold(state: StateStore, origin: str, at: int) -> Origin:
+    """Return the origin's hold with one more failure. Failures during one hold count once."""
+    known = state.origins.get(origin)
+    if known is None or known.until + FORGIVEN_AFTER_MS < at:
+        known = Origin(0, 0)
+    return Origin(known.until, known.strikes + (known.until <= at))
+
+
+def _throttle_origins(state: StateStore, delays: dict[str, int], at: int) -> None:
+    """Put the origins on hold for all nodes."""
+    holds = {origin: hold for origin, hold in state.origins.items() if hold.until + FORGIVEN_AFTER_MS >= at}
+    for origin, delay in delays.items():
+        hold = _next_hold(state, origin, at)
+        holds[origin] = Origin(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.strikes)
+    state.origins = holds
+
+
+def _next_absence(state: StateStore, origin: str, task: Task, at: int) -> Absence:
+    """Like `_next_hold`, for an origin that the task's node cannot reach."""
+    known = state.absences.get(origin, {}).get(task.node or "")
+    if known is None or not known.strikes or known.until + FORGIVEN_AFTER_MS < at:
+        known = Absence(0, since=at)
+    return Absence(known.until, known.strikes + (known.until <= at), known.since)
+
+
+def _record_unreachable(state: StateStore, task: Task, delays: dict[str, int], at: int) -> None:
+    """Record that the task's node cannot reach the origins, and when it may try again."""
+    unreachable = dict(state.absences)
+    for oldest in list(islice(unreachable, 2)):  # one more than is added below
+        if all(absence.until + FORGIVEN_AFTER_MS < at for absence in unreachable[oldest].values()):
+            del unreachable[oldest]
+    for origin, delay in delays.items():
+        absence = _next_absence(state, origin, task, at)
+        delayed = msgspec.structs.replace(absence, until=max(absence.until, at + delay))
+        unreachable[origin] = unreachable.pop(origin, {}) | {task.node or "": delayed}
+    state.absences = unreachable
+
+
+def send_probe(state: StateStore, task: Task, node: str, at: int) -> None:
+    """If the task's origins were unreachable, record that this task tests whether `node` can reach them now."""
+    origins = origins_of(task.spec)
+    if state.access_of(node, origins, at) is not Access.FREE:
+        probed = {origin: state.absences[origin].get(node, Absence(at)) for origin in origins}
+        state.absences = state.absences | {
+            origin: state.absences[origin] | {node: msgspec.structs.replace(own, probe=task.id)}
+            for origin, own in probed.items()
+        }
+
+
+def record_reachable(state: StateStore, task: Task, at: int) -> None:
+    """An origin has responded to the task's node. If it was unreachable, let the other nodes try again, too."""
+    for origin in origins_of(task.spec):
+        absences = state.absences.get(origin, {})
+        if task.node in absences and absences[task.node].probe == task.id:
+            left = {
+                node: msgspec.structs.replace(absence, until=min(absence.until, at))
+                for node, absence in absences.items()
+            } | {task.node: Absence(at)}
+            others = {name: known for name, known in state.absences.items() if name != origin}
+            state.absences = others | ({origin: left} if any(absence.strikes for absence in left.values()) else {})

@@ -1,0 +1,99 @@
+"""Merge two clusters: export state as commands, resolve conflicting tasks."""
+
+from collections.abc import Iterator
+from itertools import islice
+
+import msgspec
+
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.commands import (
+    Command,
+    ImportCluster,
+    ImportHistory,
+    ImportMember,
+    ImportRemovals,
+    ImportTask,
+    ImportUsage,
+    RecordMerge,
+)
+from ariacluster_node.state.store import StateStore
+
+_STATE_ORDER = (
+    TaskState.PENDING,
+    TaskState.QUEUED,
+    TaskState.DOWNLOADING,
+    TaskState.PAUSED,
+    TaskState.FAILED,
+    TaskState.CANCELED,
+    TaskState.COMPLETED,
+)
+"""States of one attempt in the order in which they occur; a user's decision comes after the node's."""
+
+
+def resolve_conflict(one: Task, other: Task) -> Task:
+    """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
+
+    A completed task always wins. Otherwise the later attempt wins, and within one attempt the later state.
+    """
+    return max(one, other, key=_precedence)
+
+
+def combine_settings(own: ClusterSettings, imported: ClusterSettings) -> ClusterSettings:
+    """Return this cluster's settings, with imported ones in place of defaults."""
+    return msgspec.structs.replace(
+        imported, **{name: getattr(own, name) for name in own.changed_fields(ClusterSettings())}
+    )
+
+
+def has_valid_counters(task: Task) -> bool:
+    """Return whether the counters are valid and can grow without overflowing 64 bits."""
+    return all(0 <= number < 2**53 for number in (task.attempt, task.failed_attempts, task.link_revision)) and all(
+        abs(number) < 2**53 for number in (task.queue_position, task.updated_at)
+    )
+
+
+def without_history(task: Task) -> Task:
+    """Return the task without its long fields: the list of files, and all failures but the last."""
+    result = msgspec.structs.replace(task.result, files=()) if task.result else None
+    return msgspec.structs.replace(task, result=result, failures=task.failures[-1:])
+
+
+def _precedence(task: Task) -> tuple[object, ...]:
+    done = task.state is TaskState.COMPLETED
+    # The encoded task breaks a tie, so that every node keeps the same one.
+    encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
+    return done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
+
+
+REMOVALS_PER_COMMAND = 500
+"""Removed task ids in one command: at most 27 KB."""
+
+EVENTS_PER_COMMAND = 8
+"""An event has less than 4 KB."""
+
+
+def export_commands(table: StateStore, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
+    """Return the commands that import everything in `table`, the state of the cluster `cluster_id`, into another
+    cluster. `recovered`: that one replaces it, and continues its history.
+
+    Proposing them again, also by another member, changes nothing. Members come first, because tasks refer to them; the
+    `RecordMerge` commands come last, because they say that everything is there.
+    """
+    yield from (ImportMember(member, cluster_id) for member in table.members.values())
+    yield ImportCluster(cluster_id, table.settings, table.history.seq if recovered else None)
+    if recovered:
+        # Imported tasks get new numbers, so `seqs` would name the wrong ones.
+        events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(table.history.entries))
+        while entries := tuple(islice(events, EVENTS_PER_COMMAND)):
+            yield ImportHistory(entries)
+    yield from map(ImportUsage, table.usage.values())
+    removed = tuple(table.removed_ids.items())
+    for start in range(0, len(removed), REMOVALS_PER_COMMAND):
+        part = removed[start : start + REMOVALS_PER_COMMAND]
+        yield ImportRemovals(tuple(task for task, _ in part), {task: node for task, node in part if node})
+    for task_id in table.order.values():
+        yield ImportTask(table.tasks[task_id])
+    closed = table.successor is not None
+    for merged_cluster, complete in (table.merged_clusters | {cluster_id: closed}).items():
+        yield RecordMerge(merged_cluster, complete)

@@ -1,0 +1,411 @@
+"""This node's copy of the state: read it, propose changes, wait for commits."""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
+
+import structlog
+
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    InvalidInput,
+    NoLeader,
+    NoQuorum,
+    NotReady,
+    Unavailable,
+    UnknownOutcome,
+    UnsupportedCommand,
+    by_code,
+)
+from ariacluster.domain.task import Task
+from ariacluster.messages import message
+from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus
+from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.commands import COMMAND_VERSION, Command, Outcome, Proposal, Refusal, required_version
+from ariacluster_node.state.failure_commands import with_verdict
+from ariacluster_node.state.state_machine import ApplyResult, ClusterState
+from ariacluster_node.system.clock import Clock
+
+MAX_CLIENT_CHARS = 64
+
+CLIENT: ContextVar[str] = ContextVar("requested_by", default="")
+"""Who sent the API request, in at most `MAX_CLIENT_CHARS` characters. Empty in background tasks."""
+
+
+log = structlog.get_logger()
+
+PROPOSE_TIMEOUT = 8.0
+"""Time limit for a commit in seconds: longer than an election, shorter than clients wait."""
+
+SYNC_TIMEOUT = 5.0
+"""Time limit for a linearizable read in seconds: longer than an election."""
+
+TRY_SYNC_TIMEOUT = 0.5
+"""Time limit for a read that otherwise returns this node's possibly outdated state. A reachable leader confirms within
+milliseconds."""
+
+QUORUM_TIMEOUT = 1.0
+"""Seconds without a majority until requests fail. An election takes less."""
+
+RETRY_DELAY_S = 0.1
+"""Seconds between retries while there is no leader."""
+
+HEAD_BYTES = 512
+"""Space in a proposal for everything but its commands."""
+
+FEW_COMMANDS = 64
+"""Up to this number, commands usually fit into one proposal, so it is encoded first and measured then."""
+
+MAX_COMMANDS = 500
+"""Limit per proposal. Applying it takes about 5 ms and blocks the event loop."""
+
+CHANGE_ATTEMPTS = 10
+"""Attempts to change what others change at the same time. Each fails only if another change succeeds."""
+
+MAX_IN_FLIGHT = 8
+"""Concurrent proposals of one bulk request. More would delay other requests."""
+
+
+class Replica:
+    """This node's copy of the cluster state. Read `table` anywhere, but change it only by proposing commands."""
+
+    def __init__(self, node_id: str, clock: Clock) -> None:
+        self.table = ClusterState()
+        self.node_id = node_id
+        self._clock = clock
+        self._consensus: Consensus | None = None
+        self._waiting: dict[str, asyncio.Future[tuple[Outcome, ...]]] = {}
+        self._watchers: list[Callable[[ApplyResult | None], None]] = []
+        self._timers: list[Callable[[float], None]] = []
+        self.import_done = True
+        """Whether the table contains the state that this node brings from its previous cluster. Until then, a task missing
+        from the table may still exist."""
+        self.knows_time = asyncio.Event()
+        """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
+        time becomes part of deadlines."""
+        self.knows_time.set()
+
+    # -- StateMachine ---------------------------------------------------------------------------------------------
+
+    def apply(self, index: int, payload: bytes) -> None:
+        try:
+            proposal = log_codec.decode_proposal(payload)
+        except UnsupportedCommand:
+            raise  # other nodes can read it: skipping it would make this copy differ
+        except AriaClusterError as error:
+            # No node can read it, so skipping it keeps the copies equal.
+            log.error("log entry skipped", index=index, reason=error.detail)
+            return
+        applied = self.table.apply(proposal)
+        if applied.faults:
+            log.error(
+                "commands failed because of a bug, please report it",
+                index=index,
+                commands=len(applied.faults),
+                exc_info=applied.faults[0],
+            )
+        waiter = self._waiting.pop(proposal.id, None)
+        if waiter is not None and not waiter.done():
+            waiter.set_result(applied.outcomes)
+        self._notify(applied)
+
+    def supports(self, payload: bytes) -> bool:
+        return log_codec.command_version_of(payload) <= COMMAND_VERSION
+
+    def snapshot(self) -> Callable[[], Iterable[bytes]]:
+        taken = snapshot.take(self.table)
+        return lambda: log_codec.encode_snapshot(taken)
+
+    def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
+        table = log_codec.decode_snapshot(chunks)
+        return lambda: self._replace(table)
+
+    def _replace(self, table: ClusterState) -> None:
+        old, self.table = self.table, table
+        if old.tasks:
+            # Deallocating 100,000 rows at once would block the event loop. `clear` releases them gradually.
+            asyncio.get_running_loop().run_in_executor(None, old.clear)
+        for proposal_id in [known for known in self._waiting if known in self.table.recent_proposals]:
+            # The snapshot contains this node's proposal, so `apply` won't be called for it.
+            waiter = self._waiting.pop(proposal_id)
+            if not waiter.done():
+                waiter.set_result(self.table.recent_proposals[proposal_id])
+        self._notify(None)
+
+    # -- for the services -----------------------------------------------------------------------------------------
+
+    def attach(self, consensus: Consensus) -> None:
+        """Use this consensus from now on."""
+        self._consensus = consensus
+
+    def detach(self) -> None:
+        self._consensus = None
+
+    def clear(self) -> None:
+        """Start with an empty table, for another cluster."""
+        self._replace(ClusterState())
+
+    def watch(self, callback: Callable[[ApplyResult | None], None]) -> None:
+        """Call `callback` after every applied proposal, and with None after the whole table was replaced."""
+        self._watchers.append(callback)
+
+    def on_commit(self, callback: Callable[[float], None]) -> None:
+        """Call `callback` with the duration of each proposal of this node in seconds."""
+        self._timers.append(callback)
+
+    @property
+    def consensus(self) -> Consensus:
+        """The attached consensus. Raises `NotReady` if there is none."""
+        if self._consensus is None:
+            raise NotReady("cluster.not_joined")
+        return self._consensus
+
+    @property
+    def status(self) -> ConsensusStatus | None:
+        """The state of the consensus; None while this node isn't in a cluster."""
+        return self._consensus.status() if self._consensus else None
+
+    @property
+    def ready(self) -> bool:
+        status = self.status
+        return status is not None and status.ready
+
+    @property
+    def is_active_leader(self) -> bool:
+        """Whether this node may act for the cluster: it is the leader, is up to date, and no other node can be leader."""
+        status = self.status
+        return status is not None and status.is_leader and status.ready and self.consensus.holds_lease()
+
+    def is_assigned_here(self, task: Task) -> bool:
+        """Return whether this attempt of the task is still assigned to this node."""
+        row = self.table.tasks.get(task.id)
+        return row is not None and row.attempt == task.attempt and row.assigned_to == self.node_id
+
+    def quorum_lost(self) -> str:
+        """Return a message about the unreachable voters if the cluster has no majority, else an empty string."""
+        status = self.status
+        if status is None or status.has_quorum or not status.voters:
+            return ""
+        names = [self.table.name_of(node) for node in status.missing]
+        if not names:
+            return message("cluster.no_majority_some", n=len(status.voters))
+        return message("cluster.no_majority", nodes=names, n=len(status.voters))
+
+    @property
+    def stale(self) -> bool:
+        """Whether this copy may be outdated: there is no leader, or this node hasn't caught up."""
+        status = self.status
+        is_caught_up = self.ready and self.import_done and self.knows_time.is_set()
+        return status is None or status.leader is None or not is_caught_up
+
+    async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
+        """Return once the table includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
+        or `UnknownOutcome` if that can't be confirmed in time."""
+        if not self.import_done:
+            raise NotReady("cluster.not_current")
+        try:
+            await self.consensus.barrier(timeout=timeout)
+        except (NoLeader, UnknownOutcome) as error:
+            status = self.status
+            if status is not None and not status.has_quorum:
+                raise NoQuorum("cluster.outdated") from None
+            raise error
+
+    async def try_sync(self, *, timeout: float = TRY_SYNC_TIMEOUT) -> bool:
+        """Like `sync`, but return False instead of raising an error, and soon."""
+        if self.stale:
+            return False
+        try:
+            await self.consensus.barrier(timeout=timeout)
+        except (NoLeader, NotReady, UnknownOutcome):
+            return False
+        return True
+
+    async def sync_for_write(self, *, timeout: float = PROPOSE_TIMEOUT) -> None:
+        """Like `sync`, for a write that depends on the current state. Raises `NoLeader`, `NoQuorum` or `NotReady`, like the
+        write itself."""
+        if not self.import_done:
+            raise NotReady("cluster.not_current")
+        await self._catch_up(timeout)
+        await self._wait_for_time(timeout)
+
+    async def _wait_for_time(self, timeout: float) -> None:
+        if self.knows_time.is_set():
+            return
+        await self._catch_up(timeout)  # the leader passes the time on, so without one, fail as a proposal would
+        try:
+            async with asyncio.timeout(timeout):
+                await self.knows_time.wait()
+        except TimeoutError:
+            raise NotReady("cluster.not_current") from None
+
+    async def _catch_up(self, timeout: float) -> None:
+        deadline = self._clock.monotonic() + timeout
+        while (left := deadline - self._clock.monotonic()) > 0:
+            try:
+                return await self.consensus.barrier(timeout=min(left, QUORUM_TIMEOUT))
+            except (NoLeader, UnknownOutcome):
+                if lost := self.quorum_lost():
+                    raise NoQuorum(message("cluster.nothing_changed", reason=lost)) from None
+            await asyncio.sleep(RETRY_DELAY_S)
+        raise NoLeader("cluster.no_leader")
+
+    async def propose(self, commands: Sequence[Command], *, timeout: float = PROPOSE_TIMEOUT) -> list[Outcome]:
+        """Commit the commands in order, in as few log entries as possible. Return their outcomes once applied here.
+
+        Raises `NoLeader`, `NoQuorum`, `Overloaded` or `NotReady` if nothing was committed, `UnknownOutcome` if that is
+        unknown or only a part was, `InvalidInput` if a command is too large, and `UnsupportedCommand` if a member doesn't
+        support it.
+        """
+        await self._wait_for_time(timeout)
+        self._check_supported(commands)
+        outcomes: list[Outcome] = []
+        now = self._clock.now()
+        for proposal, payload in self._parts(tuple(with_verdict(self.table, command, now) for command in commands)):
+            try:
+                outcomes += await self._commit(proposal, payload, timeout)
+            except Unavailable:
+                if not outcomes:
+                    raise
+                raise UnknownOutcome("cluster.partly_applied") from None
+        return outcomes
+
+    async def propose_many(
+        self, commands: Sequence[Command], *, at_once: int, timeout: float = PROPOSE_TIMEOUT
+    ) -> list[Outcome]:
+        """Like `propose`, with up to `at_once` log entries in flight, for thousands of commands. The order may change if the
+        leader is lost meanwhile."""
+        await self._wait_for_time(timeout)
+        self._check_supported(commands)
+        parts = self._parts(tuple(commands))
+        taken: dict[int, tuple[Outcome, ...]] = {}
+        problems: list[Unavailable | UnknownOutcome] = []
+        left = iter(enumerate(parts))
+
+        async def commit_parts() -> None:
+            for number, (proposal, payload) in left:
+                if problems:
+                    return
+                try:
+                    taken[number] = await self._commit(proposal, payload, timeout)
+                except (Unavailable, UnknownOutcome) as error:
+                    problems.append(error)
+
+        async with asyncio.TaskGroup() as group:
+            for _ in range(at_once):
+                group.create_task(commit_parts())
+        if problems:
+            unknown_outcome = next((error for error in problems if isinstance(error, UnknownOutcome)), None)
+            raise UnknownOutcome("cluster.partly_applied") if taken else unknown_outcome or problems[0]
+        return [outcome for number in range(len(parts)) for outcome in taken[number]]
+
+    async def change(self, command: Command) -> None:
+        """Commit one command. Raises the error that a refusal names."""
+        [outcome] = await self.propose([command])
+        if isinstance(outcome, Refusal):
+            raise by_code(outcome.code)(outcome.detail, task=outcome.task or None)
+
+    async def change_current(self, command: Callable[[], Command | None]) -> None:
+        """Commit the command that `command` makes of the current state; None if there is nothing to change. If the state
+        changed meanwhile, which the command must detect as a conflict, make it again."""
+        for tries_left in reversed(range(CHANGE_ATTEMPTS)):
+            made = command()
+            try:
+                if made is not None:
+                    await self.change(made)
+                break
+            except Conflict:
+                if not tries_left:
+                    raise
+
+    def _check_supported(self, commands: Sequence[Command]) -> None:
+        """Raise an error that names the outdated members. The leader checks again; see `supports`."""
+        needed = required_version(commands)
+        behind = [member.name for member in self.table.members.values() if member.command_version < needed]
+        if behind:
+            raise UnsupportedCommand(message("cluster.old_nodes", nodes=behind, needed=needed))
+
+    def _parts(self, commands: tuple[Command, ...]) -> list[tuple[Proposal, bytes]]:
+        """Split the commands into as few proposals as possible. Raises `InvalidInput` if a command is too large."""
+        if len(commands) <= FEW_COMMANDS:
+            whole = self._part(commands)
+            if len(whole[1]) <= MAX_PROPOSAL_BYTES:
+                return [whole]
+        parts: list[tuple[Proposal, bytes]] = []
+        begin, room = 0, MAX_PROPOSAL_BYTES - HEAD_BYTES
+        for place, command in enumerate(commands):
+            size = log_codec.encoded_size(command)
+            if (size > room and place > begin) or place - begin == MAX_COMMANDS:
+                parts.append(self._part(commands[begin:place]))
+                begin, room = place, MAX_PROPOSAL_BYTES - HEAD_BYTES
+            room -= size
+        parts.append(self._part(commands[begin:]))
+        if any(len(payload) > MAX_PROPOSAL_BYTES for _, payload in parts):
+            raise InvalidInput(message("raft.too_large", most=MAX_PROPOSAL_BYTES))
+        return parts
+
+    def _part(self, commands: tuple[Command, ...]) -> tuple[Proposal, bytes]:
+        proposal = Proposal(
+            id=secrets.token_hex(8),
+            at=self._clock.now(),
+            node=self.node_id,
+            requested_by=CLIENT.get(),
+            commands=commands,
+            version=required_version(commands),
+        )
+        return proposal, log_codec.encode_proposal(proposal)
+
+    async def _commit(self, proposal: Proposal, payload: bytes, timeout: float) -> tuple[Outcome, ...]:
+        """Commit one log entry. Retries keep its id, so it is applied only once."""
+        waiter: asyncio.Future[tuple[Outcome, ...]] = asyncio.get_running_loop().create_future()
+        self._waiting[proposal.id] = waiter
+        deadline = self._clock.monotonic() + timeout
+        unknown_outcome: AriaClusterError | None = None
+        delay = 0.0  # the first retry follows the loss of a leader, and waits for the next one anyway
+        try:
+            while (left := deadline - self._clock.monotonic()) > 0:
+                try:
+                    leads = (status := self.status) is not None and status.leader is not None
+                    await self.consensus.propose(payload, timeout=left if leads else min(left, QUORUM_TIMEOUT))
+                    if not waiter.done():
+                        # Not `wait_for`: on a time-out it would cancel the waiter, which the next try needs.
+                        await asyncio.wait({waiter}, timeout=max(RETRY_DELAY_S, deadline - self._clock.monotonic()))
+                    if not waiter.done():
+                        unknown_outcome = _unconfirmed()
+                except NoLeader as error:
+                    unknown_outcome = unknown_outcome or error
+                    if not isinstance(unknown_outcome, UnknownOutcome) and (lost := self.quorum_lost()):
+                        raise NoQuorum(message("cluster.nothing_changed", reason=lost)) from None
+                except UnknownOutcome:
+                    unknown_outcome = _unconfirmed()
+                except Unavailable:
+                    if isinstance(unknown_outcome, UnknownOutcome):  # an earlier try may have been accepted
+                        raise unknown_outcome from None
+                    raise
+                if waiter.done():
+                    for timer in self._timers:
+                        timer(self._clock.monotonic() + timeout - deadline)
+                    return waiter.result()
+                await asyncio.sleep(delay)
+                delay = RETRY_DELAY_S
+            raise unknown_outcome or NoLeader("cluster.no_leader")
+        finally:
+            self._waiting.pop(proposal.id, None)
+            waiter.cancel()
+
+    def _notify(self, applied: ApplyResult | None) -> None:
+        for watcher in self._watchers:
+            try:
+                watcher(applied)
+            except Exception:
+                log.exception("table listener failed, restarting it")
+                try:
+                    watcher(None)
+                except Exception:
+                    log.exception("table listener failed again")
+
+
+def _unconfirmed() -> UnknownOutcome:
+    return UnknownOutcome("cluster.unknown_outcome")

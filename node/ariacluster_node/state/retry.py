@@ -1,0 +1,302 @@
+"""Classify aria2's error codes and HTTP statuses, and decide whether and when a failed attempt is retried.
+
+Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides where the next attempt runs.
+"""
+
+import re
+from typing import NamedTuple
+
+from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, origins_of
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import Failure, FailureKind, Task
+from ariacluster.messages import message
+
+WRONG_CHECKSUM = 32
+"""aria2's code for a file that does not match its checksum."""
+
+
+class Cause(NamedTuple):
+    """Meaning of an aria2 error: who is at fault, whether a retry can help, and the message for users (see `messages`)."""
+
+    kind: FailureKind
+    retryable: bool
+    message: str
+    restart: bool = False
+    """The partial data cannot be used by the next attempt."""
+
+
+CANNOT_RESUME = 8
+"""aria2's code for an interrupted download from an origin without range requests."""
+
+UNKNOWN_HOST = 19
+"""aria2's code for a name that can't be resolved."""
+
+LOCAL_SERVER, OTHER_SERVER, NO_CONNECTION = 100, 101, 102
+"""Codes of the node, which connects to servers for aria2: the server is on this machine, must not get the task's secrets,
+or can't be reached."""
+
+COPY_FAILED = 103
+"""Not a code of aria2: no node could send the files that the task copies."""
+
+RANGE_MISMATCH = 104
+"""Not a code of aria2: the server answered a range request with a web page, or with another version of the file."""
+
+FILE_SYSTEM_LIMIT = 110
+"""Not a code of aria2: the node's file system refuses the size or the name of a file."""
+
+O, N, L, C = FailureKind.ORIGIN, FailureKind.NODE, FailureKind.LINK, FailureKind.CONTENT  # noqa: E741
+T, U = FailureKind.THROTTLED, FailureKind.UNREACHABLE
+
+SERVER_PROBLEMS = frozenset({T, U})
+"""Server problems that say nothing about the file or the node: they do not count as failed attempts and end only after
+`MAX_OUTAGE_MS`."""
+
+CAUSES: dict[int, Cause] = {
+    1: Cause(O, True, "failure.connection"),
+    2: Cause(O, True, "failure.timeout"),
+    3: Cause(L, False, "failure.not_found"),
+    4: Cause(L, False, "failure.not_found"),
+    5: Cause(O, True, "failure.too_slow"),
+    6: Cause(O, True, "failure.network"),
+    7: Cause(N, True, "failure.aria2_stopped"),
+    8: Cause(O, True, "failure.no_resume", restart=True),
+    9: Cause(N, True, "failure.disk_full"),
+    10: Cause(C, True, "failure.partial_mismatch", restart=True),
+    11: Cause(N, True, "failure.same_file"),
+    12: Cause(N, True, "failure.same_torrent"),
+    13: Cause(N, True, "failure.file_exists"),
+    14: Cause(N, True, "failure.rename"),
+    15: Cause(N, True, "failure.open"),
+    16: Cause(N, True, "failure.create"),
+    17: Cause(N, True, "failure.read_write"),
+    18: Cause(N, True, "failure.folder"),
+    19: Cause(U, True, "failure.server_name"),
+    20: Cause(C, False, "failure.metalink"),
+    21: Cause(O, True, "failure.ftp"),
+    22: Cause(O, True, "failure.response"),
+    23: Cause(L, False, "failure.redirects"),
+    24: Cause(L, False, "failure.login"),
+    25: Cause(C, False, "failure.torrent"),
+    26: Cause(C, False, "failure.torrent_damaged"),
+    27: Cause(C, False, "failure.magnet"),
+    28: Cause(C, False, "failure.option"),
+    29: Cause(T, True, "failure.overloaded"),
+    31: Cause(N, True, "failure.removed"),
+    32: Cause(C, True, "failure.checksum", restart=True),
+    FILE_SYSTEM_LIMIT: Cause(N, True, "failure.file_system_limit"),
+    COPY_FAILED: Cause(O, True, "failure.copy"),
+    RANGE_MISMATCH: Cause(C, True, "failure.range_mismatch", restart=True),
+    LOCAL_SERVER: Cause(L, False, "failure.local_server"),
+    OTHER_SERVER: Cause(L, False, "failure.redirects"),
+    NO_CONNECTION: Cause(U, True, "failure.unreachable"),
+}
+
+HTTP_CAUSES: dict[int, Cause] = {
+    401: CAUSES[24],
+    403: Cause(L, False, "failure.refused_link"),
+    404: CAUSES[3],
+    410: Cause(L, False, "failure.deleted"),
+    429: Cause(T, True, "failure.throttled"),
+    503: CAUSES[29],
+} | dict.fromkeys((502, 504, 521, 522, 523, 524), Cause(T, True, "failure.gateway"))
+
+REFUSED = CAUSES[NO_CONNECTION]
+
+UNTRUSTED = Cause(O, False, "failure.certificate")
+
+HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
+
+UNKNOWN = Cause(O, True, "failure.unknown")
+
+
+_HANDSHAKE = "SSL/TLS handshake failure"
+_CERTIFICATE = re.compile("certificate|signed|issuer|host ?name|expired|activated|revoked", re.I)
+_TLS_MISMATCH = re.compile("protocol error|unexpected TLS packet|fatal alert")
+
+
+def is_tls_mismatch(text: str) -> bool:
+    """Return whether the server seems to support none of aria2's TLS versions, or no TLS. With OpenSSL, aria2 uses the same
+    words if the server just closes the connection."""
+    return _TLS_MISMATCH.search(text.partition(_HANDSHAKE)[2]) is not None
+
+
+def cause(code: int, text: str) -> Cause:
+    """Return the meaning of an aria2 error. aria2 uses one code for most HTTP statuses, so the status is read from its
+    `text`."""
+    status = re.search(r"status[=: ]*([0-9]{3})", text)
+    if code in (1, 22, 24, 29) and status and (by_status := HTTP_CAUSES.get(int(status[1]))):
+        return by_status
+    if code == 1 and _CERTIFICATE.search(text.partition(_HANDSHAKE)[2]):
+        return UNTRUSTED
+    if code == 1 and _HANDSHAKE in text:
+        return HANDSHAKE_FAILED
+    if code == 1 and "Failed to establish connection" in text:
+        return REFUSED
+    if code == 1 and text.startswith("SSH authentication failure"):
+        return CAUSES[24]
+    if code == 1 and text.startswith("Bad HTTP"):
+        return CAUSES[22]
+    return CAUSES.get(code, UNKNOWN)
+
+
+MAX_NODES = 3
+"""Different nodes on which a task may fail before the task itself is considered the cause."""
+
+MAX_CRASHING_ATTEMPTS = 2
+"""Attempts in which a task may crash aria2, which stops all downloads of a node. It keeps its partial data, because the node
+may be the cause: a stalled disk looks the same."""
+
+CRASH_WINDOW_MS = 5 * 60_000
+"""A node that is lost this soon after it started a task may have been crashed by it."""
+
+MAX_RETRY_AFTER_MS = 24 * 3_600_000
+"""Longest wait that an origin can ask for."""
+
+MAX_OUTAGE_MS = 24 * 3_600_000
+"""How long tasks are retried while their server is busy or unreachable. A wrong host name looks the same."""
+
+MIN_DELAY_MS = 1_000
+"""Shortest delay before any retry, whatever the settings say."""
+
+MIN_PROGRESS = 1_048_576
+"""Bytes that an attempt must get further than all before it for its failure not to count: aria2's smallest piece
+size."""
+
+DEFAULT_SETTINGS = ClusterSettings()
+
+MAX_CONTENT_FAILURES = 2
+"""A wrong checksum is retried once, because the file may have changed during the download, and with each mirror by itself."""
+
+
+def mirror_to_try(task: Task) -> str | None:
+    """Return the link to use alone after a wrong checksum: one of the mirrors may have another file, or mix up the parts that
+    several connections request. None if the task can use all of them."""
+    wrong = sum(failure.code == WRONG_CHECKSUM for failure in task.failures)
+    return task.spec.urls[(wrong - 1) % len(task.spec.urls)] if wrong and task.spec.urls else None
+
+
+def had_range_mismatch(task: Task) -> bool:
+    """Return whether the task may use only one connection per server, because several got different content."""
+    return any(failure.code == RANGE_MISMATCH for failure in task.failures)
+
+
+class RetryAt(NamedTuple):
+    """Retry, but not before this time (ms)."""
+
+    not_before: int
+
+
+class GiveUp(NamedTuple):
+    """Fail the task; `reason` is a message for users."""
+
+    reason: str
+
+
+def counts_as_attempt(task: Task, failure: Failure) -> bool:
+    """Return whether the failure counts towards `max_attempts`.
+
+    Lost nodes and busy or unreachable servers do not count. Neither do failures of the origin if the attempt got
+    further than all before it, nor the first of consecutive ones that could not resume, nor the first range mismatch.
+    """
+    if failure.kind in SERVER_PROBLEMS or failure.kind is FailureKind.LOST:
+        return False
+    if failure.kind is not FailureKind.ORIGIN:
+        return failure.code != RANGE_MISMATCH or had_range_mismatch(task)
+    earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # or the two could alternate forever
+    once = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
+    return not (once or _advanced(task, failure))
+
+
+def _advanced(task: Task, failure: Failure) -> bool:
+    return failure.fetched >= max((f.fetched for f in task.failures), default=0) + MIN_PROGRESS
+
+
+def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:
+    """Return when the current server problem began (ms), or 0 for other kinds of failures."""
+    if kind not in SERVER_PROBLEMS:
+        return 0
+    last = task.failures[-1] if task.failures else None
+    if last is None or not last.since or fetched >= last.fetched + MIN_PROGRESS:
+        return at
+    # After a long break, for example while the task was paused, the time starts again.
+    return (
+        last.since
+        if at <= max(task.not_before, last.at) + 2 * _to_ms(settings.max_retry_delay) + FORGIVEN_AFTER_MS
+        else at
+    )
+
+
+def next_attempt(
+    task: Task,
+    failure: Failure,
+    retryable: bool,
+    jitter: float,
+    retry_after: int = 0,
+    settings: ClusterSettings = DEFAULT_SETTINGS,
+    *,
+    silent: int = 0,
+) -> RetryAt | GiveUp:
+    """Decide what follows `failure`, which is not yet in `task.failures`.
+
+    `retry_after`: delay in ms that the origin asked for, 0 if none. `silent`: how long (ms) the node had been silent
+    when the attempt was released. Every retry passes through here, so none starts without a delay.
+    """
+    failures = (*task.failures, failure)
+    if not retryable:
+        return GiveUp(failure.message)
+    if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
+        return GiveUp(failure.message)  # the retry has found no other node
+    if sum(f.message.startswith("failure.crashes ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
+        return GiveUp(failure.message)
+    if len(killed := {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}) >= MAX_NODES:
+        attempts = [
+            message("failure.lost_attempt", reason=f.message, seconds=round(f.ran / 1000)) for f in killed.values()
+        ]
+        return GiveUp(message("failure.nodes_lost", n=len(killed), attempts=attempts))
+    if len(nodes := {f.node for f in failures if f.kind is FailureKind.NODE}) >= MAX_NODES:
+        return GiveUp(message("failure.on_nodes", n=len(nodes), error=failure.message))
+    mirrors = len(task.spec.urls) if failure.code == WRONG_CHECKSUM else 0
+    if sum(f.kind is FailureKind.CONTENT for f in failures) >= max(MAX_CONTENT_FAILURES, 1 + mirrors):
+        return GiveUp(message("failure.again", error=failure.message))
+    requested_delay = min(retry_after, MAX_RETRY_AFTER_MS) if failure.kind is FailureKind.THROTTLED else 0
+    if failure.since and failure.at - failure.since >= MAX_OUTAGE_MS + requested_delay:
+        hours = (failure.at - failure.since) // 3_600_000
+        return GiveUp(message("failure.hours", hours=hours, error=failure.message))
+    failed_attempts = task.failed_attempts + counts_as_attempt(task, failure)
+    if failed_attempts > task.failed_attempts and failed_attempts >= (task.spec.max_attempts or settings.max_attempts):
+        return GiveUp(
+            failure.message
+            if failed_attempts == 1
+            else message("failure.times", n=failed_attempts, error=failure.message)
+        )
+    similar_failures = (
+        failed_attempts if failed_attempts > task.failed_attempts else sum(f.kind is failure.kind for f in failures)
+    )
+    if failure.kind is FailureKind.LOST:
+        return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent)))
+    if (failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec)) or _advanced(task, failure):
+        similar_failures = 1  # the delay of an unreachable server grows for all its tasks together, see `Absence`
+    return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, backoff(similar_failures, jitter, settings)))
+
+
+def backoff(failed_attempts: int, jitter: float, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:
+    """Return the delay in ms after the n-th failure: exponential, capped, with ±50 % jitter."""
+    delay = min(_to_ms(settings.max_retry_delay), _to_ms(settings.retry_delay) << min(failed_attempts - 1, 16))
+    factor = jitter if 0 <= jitter < 1 else 0.5  # from the log, so it may be NaN
+    return int(delay * (0.5 + factor))
+
+
+def longest_backoff(settings: ClusterSettings) -> int:
+    """Return the longest delay in ms, unless a server asks for more."""
+    return max(MIN_DELAY_MS, _to_ms(settings.max_retry_delay) * 3 // 2)
+
+
+def _to_ms(seconds: float) -> int:
+    """Return the milliseconds, limited because the value comes from the log and may even be NaN."""
+    return round(seconds * 1000) if 0 <= seconds <= MAX_RETRY_AFTER_MS / 1000 else MAX_RETRY_AFTER_MS
+
+
+DISK_FULL = 9
+BAD_OPTION = 28
+IO_ERROR = 17
+"""aria2's exit codes, also used for errors that the worker finds itself."""

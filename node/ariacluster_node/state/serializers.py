@@ -1,0 +1,237 @@
+"""Convert domain objects to API resources, and history entries to messages."""
+
+import posixpath
+from datetime import UTC, datetime
+
+from ariacluster.domain.duplicates import info_hash_of
+from ariacluster.domain.file_types import file_type
+from ariacluster.domain.history import Entry
+from ariacluster.domain.member import NodeView, Progress
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import (
+    Failure,
+    FailureKind,
+    FileEntry,
+    Location,
+    Task,
+    TaskSpec,
+    TaskState,
+    name_of,
+)
+from ariacluster.messages import message, parse, to_text
+from ariacluster.protocol.resources import (
+    AttemptResource,
+    FileResource,
+    HistoryEntry,
+    LocationResource,
+    NamedId,
+    NodeResource,
+    ResultResource,
+    TaskResource,
+)
+from ariacluster.time_zones import to_datetime
+from ariacluster_node.state.locations import result_at
+from ariacluster_node.state.retry import LOCAL_SERVER
+from ariacluster_node.system import credentials
+
+DEFAULT_SETTINGS = ClusterSettings()
+
+
+_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "copy_of", "document"}
+_COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) - _CONVERTED
+"""Task options that the API shows unchanged."""
+
+
+def task_resource(
+    task: Task,
+    progress: Progress | None,
+    names: dict[str, str],
+    reason: str,
+    settings: ClusterSettings = DEFAULT_SETTINGS,
+) -> TaskResource:
+    """Return a task with the latest progress of its node. `names` maps node ids to names."""
+    done, total, speed = 0, 0, 0
+    if task.result is not None:
+        done = total = task.result.total_bytes
+    elif progress is not None and progress.attempt == task.attempt:
+        done, total, speed = progress.completed, progress.total, progress.speed
+    total = total or task.size
+    live = progress is not None and task.state is TaskState.DOWNLOADING
+    node = task.node if task.state is not TaskState.PENDING else None
+    return TaskResource(
+        **{name: getattr(task.spec, name) for name in _COPIED},
+        id=task.id,
+        url=credentials.redact_url(task.spec.urls[0]) if task.spec.urls else "",
+        urls=[credentials.redact_url(url) for url in task.spec.urls],
+        name=name_of(task),
+        status=task.state.value,
+        priority=task.spec.priority.name.lower(),
+        worker_id=node,
+        worker_name=names.get(node, node) if node else None,
+        aria2_gid=task.id,
+        options={key: credentials.display_option(key, value) for key, value in task.spec.options.items()},
+        progress=100.0 if task.result is not None else min(100.0, round(100 * done / total, 2)) if total else 0.0,
+        completed_bytes=done,
+        total_bytes=total,
+        download_speed=speed if live else 0,
+        connections=progress.connections if progress is not None and live else 0,
+        error_message=to_text(task.reason) if task.state is TaskState.FAILED else None,
+        attempt=task.attempt,
+        max_attempts=task.spec.max_attempts or settings.max_attempts,
+        reason=to_text(reason),
+        reason_code=_code(reason),
+        failures=[_attempt(failure, names) for failure in task.failures],
+        files=[_file(entry) for entry in task.result.files] if task.result else [],
+        result=ResultResource(total_bytes=task.result.total_bytes, file_count=task.result.file_count)
+        if task.result
+        else None,
+        created_at=to_datetime(task.created_at),
+        updated_at=to_datetime(task.updated_at),
+        not_before=to_datetime(task.spec.not_before) if task.spec.not_before else None,
+        data_node=names.get(task.data_node, task.data_node) if task.data_node else None,
+        file_type=file_type(task),
+        source=task.source or None,
+        copy_of=task.spec.copy_of.task if task.spec.copy_of else None,
+        needs_link=_needs_link(task),
+        info_hash=_info_hash(task),
+        document=task.spec.document.kind if task.spec.document else None,
+        secrets=credentials.secret_fields(task.spec),
+    )
+
+
+def location_resource(task: Task, location: Location, view: NodeView, now: int) -> LocationResource:
+    """Return where the node of `view` finds the files of a completed task."""
+    paths = [file.path for file in result_at(task, location).files]
+    path = posixpath.join(task.spec.dir, location.name)
+    if len(paths) == 1:
+        [path] = paths
+    elif not all(other.startswith(f"{path}/") for other in paths):
+        path = task.spec.dir
+    return LocationResource(
+        node=NamedId(view.member.id, view.member.name),
+        path=posixpath.join(view.member.download_folder, path).rstrip("/"),
+        online=view.online,
+        last_seen=None if view.online else _last_seen(view, to_datetime(now)),
+    )
+
+
+def offline_message(node: str, last_seen: datetime | None) -> str:
+    """Return the message that files are on this node, which is offline."""
+    if last_seen is None:
+        return message("file_error.offline", node=node)
+    return message("file_error.offline_since", node=node, time=f"{last_seen:%Y-%m-%d %H:%M:%S}")
+
+
+def _info_hash(task: Task) -> str | None:
+    first = task.spec.urls[0] if task.spec.urls else ""
+    return info_hash_of(first) or None if first[:7].lower() == "magnet:" else None
+
+
+def _needs_link(task: Task) -> bool:
+    last = task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
+    return last is not None and last.kind is FailureKind.LINK and last.code != LOCAL_SERVER
+
+
+MAX_WAITS_FOR = 10
+"""Enough to see what holds up a drain. Nodes are sent with every event stream."""
+
+
+def node_resource(
+    view: NodeView, *, settings: ClusterSettings, role: str, used: int, waits_for: list[str], now: datetime
+) -> NodeResource:
+    """Return a member as shown by the API. `role`: leader, voter or learner. `used`: tasks assigned to it. `waits_for`:
+    ids of the tasks that still need it, if it is draining."""
+    slots = settings.slots_of(view.member)
+    member, report = view.member, view.report
+    draining = member.drain_until is not None
+    busy = used >= slots > 0
+    return NodeResource(
+        id=member.id,
+        name=member.name,
+        address=member.address,
+        port=member.port,
+        status="offline" if not view.online else "draining" if draining else "busy" if busy else "online",
+        role=role,
+        tags=member.tags,
+        total_slots=slots,
+        used_slots=used,
+        download_speed=report.download_speed if report and view.online else 0,
+        upload_speed=report.upload_speed if report and view.online else 0,
+        disk_free=report.disk_free if report else 0,
+        disk_total=report.disk_total if report else 0,
+        cpu_usage=report.cpu if report else 0.0,
+        memory_usage=report.memory if report else 0.0,
+        uptime=report.uptime if report else 0.0,
+        version=member.version,
+        aria2_version=report.aria2_version if report else "",
+        problem=to_text(report.problem) if report else "",
+        problem_code=_code(report.problem) if report else "",
+        last_seen=_last_seen(view, now),
+        witness=member.witness,
+        download_limit=member.limits.download_limit,
+        upload_limit=member.limits.upload_limit,
+        drain_until=to_datetime(member.drain_until) if member.drain_until is not None else None,
+        tasks_left=len(waits_for) if draining else used,
+        waits_for=waits_for[:MAX_WAITS_FOR],
+        peak_speed=report.peak_speed if report else 0,
+        ui_port=member.ui_port,
+        download_folder=member.download_folder,
+    )
+
+
+def _last_seen(view: NodeView, now: datetime) -> datetime | None:
+    """For an offline node, prefer the replicated time: a new leader has never heard from it."""
+    if view.member.lost_since and not view.online:
+        return to_datetime(view.member.lost_since)
+    return None if view.silent_for is None else datetime.fromtimestamp(now.timestamp() - view.silent_for, UTC)
+
+
+def _attempt(failure: Failure, names: dict[str, str]) -> AttemptResource:
+    return AttemptResource(
+        attempt=failure.attempt,
+        worker_id=failure.node,
+        worker_name=names.get(failure.node, failure.node),
+        at=to_datetime(failure.at),
+        kind=failure.kind.value,
+        error_code=failure.code,
+        message=to_text(failure.message),
+        message_code=_code(failure.message),
+    )
+
+
+def _code(text: str) -> str:
+    """Return the text if it is a message that has a translation, else an empty string."""
+    return text if parse(text) else ""
+
+
+def _file(entry: FileEntry) -> FileResource:
+    return FileResource(path=entry.path, length=entry.length)
+
+
+def history_entry(entry: Entry) -> HistoryEntry:
+    """Return a history entry as shown by the API."""
+    text = event_message(entry)
+    return HistoryEntry(
+        seq=entry.seq,
+        at=to_datetime(entry.at),
+        kind=entry.kind.value,
+        text=to_text(text),
+        text_code=text,
+        task=entry.task or None,
+        task_name=entry.name or None,
+        node=entry.node or None,
+        node_name=entry.node_name or None,
+        requested_by=entry.requested_by,
+        count=entry.count,
+    )
+
+
+def event_message(entry: Entry) -> str:
+    """Return what happened as a message."""
+    return message(
+        f"event.{entry.kind}",
+        n=entry.count,
+        name=entry.name or entry.task,
+        node=entry.node_name or entry.node,
+        detail=entry.detail or entry.node_name,
+    )

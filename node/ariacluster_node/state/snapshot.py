@@ -1,0 +1,266 @@
+"""Split the replicated state into small parts for a snapshot, and restore it. Indexes are not saved.
+
+A head says how many items follow: tasks in the order of submission, recent proposals, removed ids and history, each in
+parts of at most `ITEMS_PER_PART`. Writing and reading never block the interpreter for longer than one part takes.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TypeVar
+
+import msgspec
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.history import Entry
+from ariacluster.domain.member import Member
+from ariacluster.domain.origin_servers import Absence, Origin
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster_node.state.commands import Outcome
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.store import check_indexable
+from ariacluster_node.system.node_info import Membership
+
+SCHEMA = 8
+"""New fields get defaults instead of a new schema, so that older snapshots stay readable; see `tests/fixtures`."""
+
+ITEMS_PER_PART = 256
+"""Items per part: about 64 KB, 0.5 ms to encode and 1 ms to decode."""
+
+T = TypeVar("T")
+
+
+class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
+    """Number of items of each kind, and the small fields. `events`: entries of the history; `last_event`: number of the
+    last one."""
+
+    schema: int
+    next_seq: int
+    tasks: int
+    recent_proposals: int
+    removed_ids: int
+    members: tuple[Member, ...]
+    merged_clusters: dict[str, bool]
+    command_version: int
+    settings: ClusterSettings
+    origins: dict[str, Origin]
+    latest_submit_at: int
+    term: int
+    events: int
+    last_event: int
+    successor: Membership | None = None
+    absences: dict[str, dict[str, Absence]] = {}
+    notified: dict[str, int] = {}
+    days: int = 0
+    latest_at: int = 0
+
+
+class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
+    rows: list[Task]
+
+
+class ProposalsPart(msgspec.Struct, frozen=True, tag="recent"):
+    rows: list[tuple[str, tuple[Outcome, ...]]]
+
+
+class RemovedPart(msgspec.Struct, frozen=True, tag="removed"):
+    rows: list[tuple[str, str]]
+
+
+class HistoryPart(msgspec.Struct, frozen=True, tag="happened"):
+    rows: list[Entry]
+
+
+class UsagePart(msgspec.Struct, frozen=True, tag="usage"):
+    rows: list[DayUsage]
+
+
+Part = Head | TasksPart | ProposalsPart | RemovedPart | HistoryPart | UsagePart
+
+
+class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """Shallow copies of the state; the tasks in them are frozen."""
+
+    next_seq: int
+    tasks: dict[str, Task]
+    members: dict[str, Member]
+    recent_proposals: dict[str, tuple[Outcome, ...]]
+    removed_ids: dict[str, str]
+    merged_clusters: dict[str, bool]
+    command_version: int
+    settings: ClusterSettings
+    origins: dict[str, Origin]
+    latest_submit_at: int
+    term: int
+    events: tuple[Entry, ...]
+    last_event: int
+    successor: Membership | None
+    absences: dict[str, dict[str, Absence]]
+    notified: dict[str, int]
+    usage: dict[str, DayUsage]
+    latest_at: int
+
+
+class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
+    """Fields that identify a task which cannot be decoded."""
+
+    id: str
+    seq: int
+    node: str | None = None
+    attempt: int = 0
+    created_at: int = 0
+    updated_at: int = 0
+
+
+class UnknownSchema(AriaClusterError):
+    code, title = "unknown_schema", "Unsupported snapshot version"
+
+
+def take(table: ClusterState) -> Snapshot:
+    """Copy the state. Takes a few milliseconds for 100,000 tasks; the rest can be done in another thread."""
+    return Snapshot(
+        next_seq=table.next_seq,
+        tasks=table.tasks.copy(),
+        members=table.members.copy(),
+        recent_proposals=table.recent_proposals.copy(),
+        removed_ids=table.removed_ids.copy(),
+        merged_clusters=table.merged_clusters.copy(),
+        command_version=table.command_version,
+        settings=table.settings,
+        origins=table.origins.copy(),
+        latest_submit_at=table.latest_submit_at,
+        term=table.term,
+        events=tuple(table.history.entries),
+        last_event=table.history.seq,
+        successor=table.successor,
+        absences=table.absences.copy(),
+        notified=table.notified,
+        usage=table.usage,
+        latest_at=table.latest_at,
+    )
+
+
+def parts(snapshot: Snapshot) -> Iterator[Part]:
+    """Yield the parts to write, in order."""
+    yield Head(
+        schema=SCHEMA,
+        next_seq=snapshot.next_seq,
+        tasks=len(snapshot.tasks),
+        recent_proposals=len(snapshot.recent_proposals),
+        removed_ids=len(snapshot.removed_ids),
+        members=tuple(snapshot.members.values()),
+        merged_clusters=snapshot.merged_clusters,
+        command_version=snapshot.command_version,
+        settings=snapshot.settings,
+        origins=snapshot.origins,
+        latest_submit_at=snapshot.latest_submit_at,
+        term=snapshot.term,
+        events=len(snapshot.events),
+        last_event=snapshot.last_event,
+        successor=snapshot.successor,
+        absences=snapshot.absences,
+        notified=snapshot.notified,
+        days=len(snapshot.usage),
+        latest_at=snapshot.latest_at,
+    )
+    # Rows enter the table in the order of their seq and change in place, so the dict has that order by itself.
+    for rows in _batches(snapshot.tasks.values()):
+        yield TasksPart(rows)
+    for remembered in _batches(snapshot.recent_proposals.items()):
+        yield ProposalsPart(remembered)
+    for removed in _batches(snapshot.removed_ids.items()):
+        yield RemovedPart(removed)
+    for entries in _batches(snapshot.events):
+        yield HistoryPart(entries)
+    for usage in snapshot.usage.values():  # a day can be as large as a part of the others
+        yield UsagePart([usage])
+
+
+def restore(written: Iterable[Part]) -> ClusterState:
+    """Return the state that `parts` was made from. Raise `UnknownSchema` for another schema version, `ValueError` with
+    a sentence for users if parts are missing or out of order."""
+    remaining = iter(written)
+    head = next(remaining, None)
+    if not isinstance(head, Head):
+        raise ValueError("The snapshot is damaged: its head is missing.")
+    if head.schema != SCHEMA:
+        raise unknown_schema(head.schema)
+    table = ClusterState()
+    table.members = {member.id: member for member in head.members}
+    table.merged_clusters = dict(head.merged_clusters)
+    table.command_version = head.command_version
+    table.settings = head.settings
+    table.origins = dict(head.origins)
+    table.latest_submit_at = head.latest_submit_at
+    table.latest_at = head.latest_at
+    table.term = head.term
+    table.history.seq = head.last_event
+    table.successor = head.successor
+    table.absences = dict(head.absences)
+    table.notified = head.notified
+    table.next_seq = head.next_seq
+    for part in remaining:
+        match part:
+            case TasksPart(rows):
+                for task in rows:
+                    if task.id in table.tasks or task.seq in table.order:
+                        raise ValueError(f"The snapshot is damaged: it contains task {task.id} twice.")
+                    try:
+                        check_indexable(task)
+                    except Exception:  # a bug: one task must not keep the node from starting
+                        task = unreadable_task(task)
+                    table.load(task)
+            case ProposalsPart(remembered) if not any(proposal in table.recent_proposals for proposal, _ in remembered):
+                table.recent_proposals.update(remembered)
+            case RemovedPart(removed) if not any(task_id in table.removed_ids for task_id, _ in removed):
+                for task_id, node in removed:
+                    table.note_removed(task_id, node)
+            case HistoryPart(entries) if _continues(entries, table.history.entries):
+                table.history.entries.extend(entries)
+            case UsagePart([usage]) if usage.day not in table.usage:
+                table.usage[usage.day] = usage
+            case _:
+                raise ValueError("The snapshot is damaged: a part is duplicated or out of order.")
+    for items, found, expected in (
+        ("tasks", len(table.tasks), head.tasks),
+        ("proposals", len(table.recent_proposals), head.recent_proposals),
+        ("removed ids", len(table.removed_ids), head.removed_ids),
+        ("entries of the history", len(table.history.entries), head.events),
+        ("days of the statistics", len(table.usage), head.days),
+    ):
+        if found != expected:
+            raise ValueError(f"The snapshot is incomplete: it has {found} of {expected} {items}.")
+    return table
+
+
+def unreadable_task(row: Task | TaskIdentity) -> Task:
+    """Return a failed task that replaces one that cannot be indexed; the same on every node."""
+    return Task(
+        id=row.id,
+        spec=TaskSpec(urls=()),
+        seq=row.seq,
+        state=TaskState.FAILED,
+        node=row.node,
+        attempt=row.attempt,
+        reason="task.unreadable",
+        created_at=row.created_at,
+        updated_at=row.updated_at,
+    )
+
+
+def _continues(entries: list[Entry], known: deque[Entry]) -> bool:
+    return not known or not entries or entries[0].seq > known[-1].seq
+
+
+def unknown_schema(schema: object) -> UnknownSchema:
+    return UnknownSchema(
+        f"The snapshot has schema {schema!r}, but this version reads only {SCHEMA}. Use the version that wrote it."
+    )
+
+
+def _batches(rows: Iterable[T]) -> Iterator[list[T]]:
+    left = iter(rows)
+    while batch := list(islice(left, ITEMS_PER_PART)):
+        yield batch

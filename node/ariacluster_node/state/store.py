@@ -1,0 +1,463 @@
+"""The replicated state: tasks and members, with the indexes that keep scheduling cheap. Every change of a task goes
+through `put`.
+
+Tasks are frozen, so the versions before and after a change can be passed around freely.
+"""
+
+import heapq
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+from sortedcontainers import SortedDict
+
+from ariacluster.domain.duplicates import identities
+from ariacluster.domain.history import History, Kind, Note
+from ariacluster.domain.member import Member
+from ariacluster.domain.origin_servers import Absence, Access, Origin, access, origins_of, wanted_connections
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import TRANSITIONS, Task, TaskSpec, TaskState, spec_size
+from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster.messages import message
+from ariacluster_node.state.commands import Outcome, Refusal
+from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
+from ariacluster_node.system.node_info import Membership
+
+MAX_REMOVED_IDS = 65_536
+"""Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
+the old task's files."""
+
+DROP_BATCH = 4096
+"""Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
+`OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
+
+
+T = TypeVar("T")
+
+EMPTY: dict[str, str] = {}
+
+INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
+"""States of tasks that do not count as duplicates."""
+
+
+VALUES = (
+    "members", "settings", "origins", "absences", "next_seq", "latest_submit_at", "merged_clusters", "successor",
+    "term", "history", "usage", "notified", "latest_at", "_members_changed"
+)  # fmt: skip
+"""Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
+
+_VALUES = attrgetter(*VALUES)
+
+
+class Mark(NamedTuple):
+    """A point during a proposal: the `VALUES`, and the lengths of the lists of changes, events and removed ids."""
+
+    values: tuple[Any, ...]
+    changes: int
+    notes: int
+    removed_ids_count: int
+
+
+class Change(NamedTuple):
+    """A task before and after a change; None if it did not or does not exist."""
+
+    before: Task | None
+    after: Task | None
+
+
+class StateStore:
+    """All tasks and members of the cluster."""
+
+    def __init__(self) -> None:
+        self.tasks: dict[str, Task] = {}
+        self.members: dict[str, Member] = {}
+        self.settings = ClusterSettings()
+        self.origins: dict[str, Origin] = {}
+        """Origins on hold because they asked for fewer requests, by `host:port`."""
+        self.absences: dict[str, dict[str, Absence]] = {}
+        """Origins that could not be reached, by `host:port` and node, the oldest failure first."""
+        self.next_seq = 1
+        self.latest_submit_at = 0
+        """Latest submission time (ms), so that queue positions don't go backwards when clocks of nodes differ a little."""
+        self.latest_at = 0
+        """Latest time (ms) of any proposal, see `deadlines`."""
+        self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
+        self.removed_ids: dict[str, str] = {}
+        """Removed tasks. The value is the node that still has to delete the task's files, or empty."""
+        self._deletions: dict[str, dict[str, None]] = {}
+        """The same by node; derived."""
+        self.merged_clusters: dict[str, bool] = {}
+        """Ids of the clusters that were merged into this one, and whether all their tasks were imported."""
+        self.successor: Membership | None = None
+        """The cluster that this one is merged into. Once set, the state no longer changes."""
+        self.history = History()
+        self.notified: dict[str, int] = {}
+        """Number of the last event that each target of notifications got."""
+        self.usage: dict[str, DayUsage] = {}
+        self.term = 0
+        """Latest Raft term recorded in the history."""
+        self.command_version = 1
+        """Newest command version ever applied. A node that does not understand it cannot join."""
+        self._create_indexes()
+        self._last_assignments: dict[str, int] = {}
+        self.assignments = 0
+        """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
+        self._changes: list[Change] = []
+        self._members_changed = False
+        self._notes: list[Note] = []
+        self._new_removed_ids: list[str] = []
+        """Ids that the current proposal added to `removed_ids`."""
+
+    def _create_indexes(self) -> None:
+        """Create the indexes. They are derived from the tasks and never replicated."""
+        self.spec_bytes = 0
+        """Size of all task specs."""
+        self.queue = PendingQueue()
+        self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
+        self.order: SortedDict[int, str] = SortedDict()
+        self._assigned: dict[str, set[str]] = {}
+        self._idle: dict[str, SortedDict[QueueKey, str]] = {}
+        self._expected: dict[str, int] = {}
+        self._unsized: dict[str, int] = {}
+        self.deliveries: dict[str, None] = {}
+        """Running and completed tasks with `deliver_to` or `copies`."""
+        self._moved_from: dict[str, dict[str, None]] = {}
+        """Ids of tasks by their `delete_on`."""
+        self._copies: dict[str, dict[str, None]] = {}
+        """Ids of the tasks that copy the files of a task, by its id."""
+        self._connections: dict[str, int] = {}
+        self._by_link: dict[int, int | tuple[int, ...]] = {}
+        """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
+
+    def assigned_to(self, node: str) -> Iterator[Task]:
+        """Yield the tasks that are assigned to `node`, in queue order."""
+        return iter(sorted((self.tasks[task_id] for task_id in self._assigned.get(node, ())), key=queue_key))
+
+    def idle_at(self, node: str) -> Iterator[Task]:
+        """Yield the tasks assigned to `node` that it has not started, the last in the queue first."""
+        idle = self._idle.get(node)
+        return (self.tasks[task_id] for task_id in reversed(idle.values())) if idle else iter(())
+
+    def load_of(self, node: str) -> int:
+        """Return the number of tasks assigned to `node`."""
+        return len(self._assigned.get(node, ()))
+
+    def idle_count(self, node: str) -> int:
+        """Return how many of its tasks `node` has not started."""
+        return len(self._idle.get(node, ()))
+
+    def expected_bytes(self, node: str) -> int:
+        """Return the total size of the node's tasks, as far as known."""
+        return self._expected.get(node, 0)
+
+    def unsized_count(self, node: str) -> int:
+        """Return how many of the node's tasks have an unknown size."""
+        return self._unsized.get(node, 0)
+
+    def connections_to(self, origin: str) -> int:
+        """Return how many connections all nodes together may open to `origin`."""
+        return self._connections.get(origin, 0)
+
+    def last_assignment_of(self, node: str) -> int:
+        """Return the number of the latest assignment to `node`, 0 if there was none."""
+        return self._last_assignments.get(node, 0)
+
+    def duplicates_of(self, spec: TaskSpec, *, newest_first: bool = False) -> Iterator[Task]:
+        """Yield the active and completed tasks that download the same file, in order of submission."""
+        wanted = identities(spec)
+        known = [(seqs,) if isinstance(seqs, int) else seqs for key in wanted if (seqs := self._by_link.get(key))]
+        if not known:
+            return
+        for seq in heapq.merge(*(map(reversed, known) if newest_first else known), reverse=newest_first):
+            task = self.tasks[self.order[seq]]
+            if identities(task.spec).items() & wanted.items():
+                yield task
+
+    def access_of(self, node: str, origins: tuple[str, ...], now: int) -> Access:
+        """Return whether `node` may get a task of these origins, given which nodes can reach them."""
+        if not self.absences or not all(origin in self.absences for origin in origins):
+            return Access.FREE
+        return max((self._access(node, origin, now) for origin in origins), default=Access.FREE)
+
+    def _access(self, node: str, origin: str, now: int) -> Access:
+        return Access.NONE if self.probes(node, (origin,)) else access(self.absences[origin], node, now)
+
+    def probes(self, node: str, origins: tuple[str, ...]) -> bool:
+        """Return whether a task of `node` is testing one of these origins now."""
+        own = (self.absences[origin].get(node) for origin in origins if origin in self.absences)
+        probes = (self.tasks.get(absence.probe) for absence in own if absence and absence.probe)
+        return any(task is not None and task.assigned_to == node for task in probes)
+
+    def absence_of(self, node: str, origins: tuple[str, ...]) -> Absence | None:
+        """Return the absence that ends first if `node` can reach none of these origins, else None."""
+        own = [self.absences.get(origin, {}).get(node) for origin in origins]
+        away = [absence for absence in own if absence is not None and absence.strikes]
+        return min(away, key=lambda absence: absence.until) if away and len(away) == len(own) else None
+
+    def copies_of(self, task_id: str) -> list[Task]:
+        """Return the tasks that copy the files of this task to other nodes."""
+        return [self.tasks[copy] for copy in self._copies.get(task_id, ())]
+
+    def copied_tasks(self) -> Iterable[str]:
+        """Return the ids of the tasks whose files are being copied."""
+        return self._copies.keys()
+
+    def name_of(self, node: str) -> str:
+        """Return the name of a node, or its id if it is not a member."""
+        member = self.members.get(node)
+        return member.name if member else node
+
+    def busy_nodes(self) -> list[str]:
+        return sorted(self._assigned)
+
+    def put(self, task: Task) -> None:
+        """Add or replace a task and update the indexes."""
+        before = self.tasks.get(task.id)
+        if before is None or before.spec is not task.spec:
+            check_indexable(task)
+        self._changes.append(Change(before, task))
+        if before is not None:
+            if before.spec is not task.spec:
+                self.spec_bytes += spec_size(task.spec) - spec_size(before.spec)
+            self._unindex(before)
+            self._index(task)
+            self._update_links(before, task)
+        else:
+            self.load(task)
+        if task.assigned_to is not None and (before is None or before.attempt != task.attempt):
+            self.assignments += 1
+            self._last_assignments[task.assigned_to] = self.assignments
+
+    def load(self, task: Task) -> None:
+        """Add a task without recording a change, for example from a snapshot."""
+        _share_empty_dicts(task.spec)
+        self.spec_bytes += spec_size(task.spec)
+        self._index(task)
+        self.order[task.seq] = task.id
+        if task.state not in INACTIVE:
+            self._index_links(task)
+
+    def _index(self, task: Task) -> None:
+        self.tasks[task.id] = task
+        self.by_state[task.state][task.seq] = task.id
+        if task.state is TaskState.PENDING:
+            self.queue.add(task)
+        if task.delete_on:
+            self._moved_from.setdefault(task.delete_on, {})[task.id] = None
+        if (task.spec.deliver_to or task.spec.copies) and task.state in (TaskState.DOWNLOADING, TaskState.COMPLETED):
+            self.deliveries[task.id] = None
+        if task.spec.copy_of is not None:
+            self._copies.setdefault(task.spec.copy_of.task, {})[task.id] = None
+        if (node := task.assigned_to) is not None:
+            self._assigned.setdefault(node, set()).add(task.id)
+            if task.state is TaskState.QUEUED:
+                self._idle.setdefault(node, SortedDict())[queue_key(task)] = task.id
+            _count(self._expected, node, task.size)
+            _count(self._unsized, node, not task.size)
+            for origin in origins_of(task.spec):
+                _count(self._connections, origin, task.connections or wanted_connections(task.spec))
+
+    def drop(self, task: Task, *, delete_files_on: str = "") -> None:
+        """Delete a task and remember its id. `delete_files_on`: the node that has to delete its files."""
+        self._changes.append(Change(task, None))
+        self.spec_bytes -= spec_size(task.spec)
+        self._unindex(task)
+        if task.state not in INACTIVE:
+            self._unindex_links(task)
+        del self.tasks[task.id]
+        del self.order[task.seq]
+        self.note_removed(task.id, delete_files_on)
+
+    def note_removed(self, task_id: str, delete_files_on: str = "") -> None:
+        if delete_files_on and self.removed_ids.get(task_id) == "":
+            del self.removed_ids[task_id]  # a copy that became a location: remember it as long as a new removal
+        if task_id not in self.removed_ids:
+            self._new_removed_ids.append(task_id)
+            self.removed_ids[task_id] = delete_files_on
+            if delete_files_on:
+                self._deletions.setdefault(delete_files_on, {})[task_id] = None
+
+    def note_files_deleted(self, task_id: str) -> None:
+        if node := self.removed_ids.get(task_id):
+            self.removed_ids[task_id] = ""
+            self._drop_deletion(task_id, node)
+
+    def deletions_on(self, node: str) -> Iterable[str]:
+        """Return tasks whose files `node` has to delete, the oldest first: the removed ones, or else the moved ones."""
+        return self._deletions.get(node) or self._moved_from.get(node, ())
+
+    def forget_old_removals(self) -> None:
+        """Limit the memory for removed ids."""
+        for task_id, node in drop_oldest(self.removed_ids, MAX_REMOVED_IDS):
+            if node:
+                self._drop_deletion(task_id, node)
+
+    def _drop_deletion(self, task_id: str, node: str) -> None:
+        del self._deletions[node][task_id]
+        if not self._deletions[node]:
+            del self._deletions[node]
+
+    def put_member(self, member: Member) -> None:
+        """Add or replace a member, if anything changed."""
+        if self.members.get(member.id) != member:
+            self.members = self.members | {member.id: member}
+            self._members_changed = True
+
+    def drop_member(self, node: str) -> None:
+        self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}
+        self._members_changed = True
+
+    def note(self, kind: Kind, node: str = "", detail: str = "", age_ms: int = 0, task: Task | None = None) -> None:
+        """Record an event about the cluster or a node. It enters the history once the proposal is applied."""
+        self._notes.append(
+            Note(kind, task, node=node, node_name=self.name_of(node) if node else "", detail=detail, age_ms=age_ms)
+        )
+
+    def mark(self) -> "Mark":
+        """Return the current point for `undo`. Takes 0.5 µs, because values are replaced and never changed in place."""
+        return Mark(_VALUES(self), len(self._changes), len(self._notes), len(self._new_removed_ids))
+
+    def undo(self, mark: "Mark") -> None:
+        """Return to `mark`, which must be from the same proposal, after a command raised an exception. If the command
+        had changed tasks, all indexes are rebuilt, which takes seconds for 100,000 tasks."""
+        for name, value in zip(VALUES, mark.values, strict=True):
+            setattr(self, name, value)
+        for task_id in self._new_removed_ids[mark.removed_ids_count :]:
+            if node := self.removed_ids.pop(task_id, ""):
+                self._drop_deletion(task_id, node)
+        changed = self._changes[mark.changes :]
+        del self._changes[mark.changes :], self._notes[mark.notes :], self._new_removed_ids[mark.removed_ids_count :]
+        if not changed:
+            return
+        for before, after in reversed(changed):
+            if before is not None:
+                self.tasks[before.id] = before
+            elif after is not None:
+                self.tasks.pop(after.id, None)
+        rows = sorted(self.tasks.values(), key=lambda task: task.seq)
+        self.tasks = {}
+        self._create_indexes()
+        for task in rows:
+            self.load(task)
+
+    def clear(self) -> None:
+        """Delete everything, one item at a time. Called in a thread for a state that is no longer used."""
+        self.queue.clear()
+        while self.tasks:
+            self.tasks.popitem()
+        while self.recent_proposals:
+            self.recent_proposals.popitem()
+
+    def move(self, task: Task, name: str, at: int, **fields: Any) -> Outcome:
+        """Make the transition `name`, or refuse it if the task's state does not allow it."""
+        transition = TRANSITIONS[name]
+        if task.state not in transition.sources:
+            allowed = [state for state in TaskState if state in transition.sources]
+            reason = message("refused.state", id=task.id, state=task.state, action=name, allowed=allowed)
+            return Refusal("invalid_transition", reason)
+        self.put(msgspec.structs.replace(task, state=transition.target, updated_at=at, **fields))
+        return None
+
+    def find(self, task_id: str) -> Task | Refusal:
+        task = self.tasks.get(task_id)
+        return task if task is not None else Refusal("task_not_found", message("refused.no_task", id=task_id))
+
+    def current(self, task_id: str, attempt: int) -> Task | Refusal:
+        """Return the task if `attempt` is its running attempt. This fences off nodes whose attempt was taken back."""
+        task = self.find(task_id)
+        if isinstance(task, Task) and (task.attempt != attempt or task.assigned_to is None):
+            return self.stale_attempt(task, attempt)
+        return task
+
+    @staticmethod
+    def stale_attempt(task: Task, attempt: int) -> Refusal:
+        """Refuse a report about an attempt that has ended."""
+        reason = message("refused.attempt_over", attempt=attempt, id=task.id, state=task.state, now=task.attempt)
+        return Refusal("stale_attempt", reason)
+
+    def _update_links(self, before: Task, after: Task) -> None:
+        """Update the duplicate index if the task's links or its activity changed."""
+        same = before.spec is after.spec or before.spec.urls == after.spec.urls
+        if same and (before.state in INACTIVE) == (after.state in INACTIVE):
+            return
+        if before.state not in INACTIVE:
+            self._unindex_links(before)
+        if after.state not in INACTIVE:
+            self._index_links(after)
+
+    def _index_links(self, task: Task) -> None:
+        for key in identities(task.spec):
+            known = self._by_link.get(key, ())
+            others = (known,) if isinstance(known, int) else known
+            self._by_link[key] = tuple(sorted((*others, task.seq))) if others else task.seq
+
+    def _unindex_links(self, task: Task) -> None:
+        for key in identities(task.spec):
+            known = self._by_link[key]
+            left = () if isinstance(known, int) else tuple(seq for seq in known if seq != task.seq)
+            if left:
+                self._by_link[key] = left[0] if len(left) == 1 else left
+            else:
+                del self._by_link[key]
+
+    def _unindex(self, task: Task) -> None:
+        del self.by_state[task.state][task.seq]
+        if task.state is TaskState.PENDING:
+            self.queue.discard(task)
+        self.deliveries.pop(task.id, None)
+        if task.delete_on:
+            del self._moved_from[task.delete_on][task.id]
+        if task.spec.copy_of is not None:
+            copies = self._copies[task.spec.copy_of.task]
+            del copies[task.id]
+            if not copies:
+                del self._copies[task.spec.copy_of.task]
+        if (node := task.assigned_to) is not None:
+            own = self._assigned[node]
+            own.discard(task.id)
+            if not own:
+                del self._assigned[node]
+            if task.state is TaskState.QUEUED:
+                del self._idle[node][queue_key(task)]
+                if not self._idle[node]:
+                    del self._idle[node]
+            _count(self._expected, node, -task.size)
+            _count(self._unsized, node, -(not task.size))
+            for origin in origins_of(task.spec):
+                _count(self._connections, origin, -(task.connections or wanted_connections(task.spec)))
+
+
+def check_indexable(task: Task) -> None:
+    """Compute everything that the indexes need, so that an exception occurs before anything is changed."""
+    identities(task.spec)
+    origins_of(task.spec)
+    wanted_connections(task.spec)
+    requirements_of(task)
+
+
+def _share_empty_dicts(spec: TaskSpec) -> None:
+    """Replace empty dicts by one shared dict, which saves 19 MB for 100,000 tasks. Specs are frozen, so nobody writes
+    to it."""
+    for name in ("options", "tags", "prefer_tags"):
+        if not getattr(spec, name):
+            msgspec.structs.force_setattr(spec, name, EMPTY)
+
+
+def drop_oldest(known: dict[str, T], kept: int) -> list[tuple[str, T]]:
+    """Drop the oldest items in batches, keeping at least `kept`. Return the dropped ones."""
+    if len(known) < kept + DROP_BATCH:
+        return []
+    dropped = list(islice(known.items(), DROP_BATCH))
+    for oldest, _ in dropped:
+        del known[oldest]
+    return dropped
+
+
+def _count(counts: dict[str, int], key: str, more: int) -> None:
+    """Add to a counter; counters of 0 are not stored."""
+    if left := counts.get(key, 0) + more:
+        counts[key] = left
+    else:
+        counts.pop(key, None)

@@ -1,0 +1,394 @@
+"""Handlers of the commands about tasks. Called only by `ClusterState.apply`.
+
+Each takes the state, the command and the proposer's time (ms), and returns None or the reason why nothing changed.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.origin_servers import hash_links, origins_of
+from ariacluster.domain.task import (
+    FINAL,
+    NO_DATA,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+    spec_size,
+)
+from ariacluster.messages import message
+from ariacluster_node.state import failure_commands
+from ariacluster_node.state.commands import (
+    Assign,
+    Cancel,
+    Complete,
+    CompleteEarlier,
+    Edit,
+    Fail,
+    HandoffDone,
+    Move,
+    Outcome,
+    Pause,
+    Refusal,
+    Release,
+    Relink,
+    Resume,
+    Retry,
+    SetFileInfo,
+    SetQueuePosition,
+    Start,
+    Submit,
+    UseSpare,
+    Withdraw,
+)
+from ariacluster_node.state.delivery_rules import with_defaults
+from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.file_commands import add_location, original_of, source_for, without_files
+from ariacluster_node.state.locations import holders_of, size_of
+from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
+from ariacluster_node.state.store import StateStore
+from ariacluster_node.system import credentials
+
+MAX_TASKS = 250_000
+"""Limit of tasks, because every node keeps all of them in memory: about 2 KB each."""
+
+MAX_SPEC_BYTES = 256 * 1024 * 1024
+"""Limit of the size of all requested tasks, for the same reason."""
+
+
+def _submit(state: StateStore, command: Submit, at: int) -> Outcome:
+    known = state.tasks.get(command.task)
+    if known is not None:
+        is_repeated = known.spec == command.spec or known.request_hash == command.request_hash != 0
+        return None if is_repeated else Refusal("task_exists", message("refused.task_exists", id=command.task))
+    if command.task in state.removed_ids:
+        return Refusal("task_removed", message("refused.task_removed", id=command.task))
+    try:
+        spec = with_defaults(command.spec, state) if command.resolve_delivery else command.spec
+    except InvalidInput as error:
+        return Refusal(error.code, error.message, field=error.field or "")
+    size = spec.document.size if spec.document else 0
+    if spec.copy_of is None:
+        source = source_for(state, spec, reject_duplicate=command.reject_duplicate)
+    elif isinstance(original := original_of(state, spec.copy_of, spec.node or ""), Refusal):
+        return original
+    else:
+        source, size = original.id, size_of(original)
+    if isinstance(source, Refusal):
+        return source
+    if len(state.tasks) >= MAX_TASKS or state.spec_bytes >= MAX_SPEC_BYTES:
+        return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
+    # After a submit from a clock far in the future, the time must go back: else tasks would never age again.
+    if not 0 <= state.latest_submit_at - at <= AGE_MS:
+        state.latest_submit_at = at
+    state.put(
+        Task(
+            id=command.task,
+            spec=spec,
+            seq=state.next_seq,
+            state=TaskState.PAUSED if command.paused else TaskState.PENDING,
+            queue_position=queue_position(state.latest_submit_at, spec.priority),
+            size=size,
+            source=source,
+            not_before=0 if command.paused else _not_before(spec.not_before, at),
+            request_hash=command.request_hash,
+            created_at=at,
+            updated_at=at,
+        )
+    )
+    state.next_seq += 1
+    return None
+
+
+def _set_file_info(state: StateStore, command: SetFileInfo, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if command.links_hash and command.links_hash != hash_links(task.spec):
+        return Refusal("conflict", message("refused.links_changed", id=command.task))
+    size = command.size if command.size > 0 else task.size
+    updated = msgspec.structs.replace(task, size=size, validator=command.validator or task.validator)
+    if task.size not in (0, size) or task.validator not in ("", updated.validator):
+        updated = msgspec.structs.replace(updated, spare_nodes=())  # parts of another file
+    if updated != task:
+        state.put(updated)
+    return None
+
+
+def _assign(state: StateStore, command: Assign, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if refusal := _refuse_assignment(state, command, task) or state.move(task, "assign", at, **_placed(task, command)):
+        return refusal
+    failure_commands.send_probe(state, task, command.node, at)
+    return None
+
+
+def _move(state: StateStore, command: Move, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if refusal := _refuse_assignment(state, command, task):
+        return refusal
+    if task.assigned_to == command.node:
+        return Refusal("conflict", message("refused.same_node", id=command.task))
+    if command.only_if_idle and task.state is TaskState.DOWNLOADING:
+        return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
+    return state.move(task, "move", at, **_placed(task, command))
+
+
+def _refuse_assignment(state: StateStore, command: Assign | Move, task: Task) -> Outcome:
+    if command.attempt != task.attempt + 1:
+        return Refusal(
+            "stale_attempt",
+            message("refused.attempt", id=command.task, attempt=command.attempt, next=task.attempt + 1),
+        )
+    if command.node not in state.members:
+        return Refusal("not_found", message("refused.no_node", node=command.node))
+    return None
+
+
+def _placed(task: Task, command: Assign | Move) -> dict[str, Any]:
+    with_data = (*task.spare_nodes, task.data_node) if task.data_node else task.spare_nodes
+    data_node = task.data_node if command.transfer else None
+    if data_node is None and command.node in with_data:
+        data_node = command.node
+    return {
+        "attempt": command.attempt,
+        "node": command.node,
+        "data_node": data_node,
+        "spare_nodes": tuple(node for node in with_data if node not in (command.node, data_node)),
+        "connections": command.connections,
+        "reason": command.reason,
+        "not_before": 0,
+    }
+
+
+def _handoff_done(state: StateStore, command: HandoffDone, _at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    if task.holder is not None:
+        state.put(msgspec.structs.replace(task, data_node=task.node))
+    return None
+
+
+def _start(state: StateStore, command: Start, at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    size = command.size if command.size > 0 else task.size
+    if task.state is not TaskState.DOWNLOADING:
+        return state.move(task, "start", at, data_node=task.node, size=size)
+    failure_commands.record_reachable(state, task, at)
+    if size != task.size:
+        state.put(msgspec.structs.replace(task, size=size))
+    return None
+
+
+def _complete(state: StateStore, command: Complete, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    # An attempt that was released or paused may still complete the task.
+    if task.attempt != command.attempt or task.node is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+        return state.stale_attempt(task, command.attempt)
+    reason = task.reason if task.assigned_to else ""
+    over = [o for o in origins_of(task.spec) if o in state.origins and state.origins[o].until <= at]
+    if over:
+        state.origins = {origin: hold for origin, hold in state.origins.items() if origin not in over}
+    failure_commands.record_reachable(state, task, at)
+    return state.move(
+        task,
+        "complete",
+        at,
+        result=command.result,
+        validator=command.validator or task.validator,
+        **NO_DATA,
+        not_before=0,
+        reason=reason,
+    ) or add_location(state, task.id)
+
+
+def _complete_earlier(state: StateStore, command: CompleteEarlier, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if not 0 < command.attempt <= task.attempt or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+        return state.stale_attempt(task, command.attempt)
+    if (member := state.members.get(command.node)) is None or not member.may_run(
+        task.spec.node, task.spec.tags.items()
+    ):
+        return Refusal("conflict", message("refused.wrong_node", id=command.task, node=state.name_of(command.node)))
+    reason = message("released.completed", n=command.attempt)
+    return state.move(
+        task, "complete", at, node=command.node, result=command.result, **NO_DATA, not_before=0, reason=reason
+    ) or add_location(state, task.id)
+
+
+def _withdraw(state: StateStore, command: Withdraw, at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
+    return state.move(
+        task, "release", at, reason=command.message, not_before=due, **(NO_DATA if command.discard else {})
+    )
+
+
+def _use_spare(state: StateStore, command: UseSpare, at: int) -> Outcome:
+    task = state.current(command.task, command.attempt)
+    if isinstance(task, Refusal):
+        return task
+    if command.node not in task.spare_nodes:
+        return state.stale_attempt(task, command.attempt)
+    others = tuple(node for node in task.spare_nodes if node != command.node)
+    reason = message("released.spare", node=state.name_of(command.node))
+    return state.move(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
+
+
+def _pause(state: StateStore, command: Pause, at: int) -> Outcome:
+    task = state.find(command.task)
+    return task if isinstance(task, Refusal) else state.move(task, "pause", at, reason="", not_before=0)
+
+
+def _resume(state: StateStore, command: Resume, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    due = _not_before(task.spec.not_before, at)
+    return state.move(task, "resume", at, not_before=due) or _forget_absences(state, task)
+
+
+def _retry(state: StateStore, command: Retry, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
+        return state.move(without_files(state, task), "redownload", at, **_reset_attempts())
+    return state.move(task, "retry", at, **_reset_attempts()) or _forget_absences(state, task)
+
+
+def _forget_absences(state: StateStore, task: Task) -> Outcome:
+    """A user wants the task now: forget that its origins were unreachable."""
+    if not state.absences.keys().isdisjoint(origins := origins_of(task.spec)):
+        state.absences = {origin: known for origin, known in state.absences.items() if origin not in origins}
+    return None
+
+
+def _relink(state: StateStore, command: Relink, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if task.spec.copy_of is not None:
+        return Refusal("conflict", "file_error.copy_fixed")
+    if command.expected_hash not in (0, spec_hash(task.spec)):
+        return Refusal("conflict", message("refused.edited", id=command.task))
+    spec = msgspec.structs.replace(credentials.with_links(task.spec, command.urls), document=None)
+    if command.headers is not None:
+        spec = msgspec.structs.replace(spec, headers=command.headers)
+    # The validator belongs to the old links. The user claims that the file is the same.
+    return state.move(
+        task,
+        "relink",
+        at,
+        spec=spec,
+        validator="",
+        source="",
+        not_before=_not_before(spec.not_before, at),
+        **_reset_attempts(),
+    )
+
+
+def _edit(state: StateStore, command: Edit, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    old, new = task.spec, command.spec
+    only_delivery = msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies) == new
+    if task.state in FINAL and not (task.state is TaskState.COMPLETED and only_delivery):
+        return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
+    if old == new:
+        return None
+    if spec_hash(old) != command.expected_hash or old.urls != new.urls:
+        return Refusal("conflict", message("refused.edited", id=command.task))
+    if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
+        return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
+    fields: dict[str, Any] = {
+        "spec": new,
+        "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),
+    }
+    if new.not_before != old.not_before and task.state is TaskState.PENDING:
+        fields["not_before"] = _not_before(new.not_before, at)
+    if command.size is not None:
+        fields["size"] = max(0, command.size)
+    if task.assigned_to is not None and _must_restart(state, task, new):
+        return state.move(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
+    state.put(msgspec.structs.replace(task, updated_at=at, **fields))
+    return None
+
+
+def _set_queue_position(state: StateStore, command: SetQueuePosition, _at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    if task.state in FINAL:
+        return Refusal("invalid_transition", message("refused.not_queued", id=command.task, state=task.state))
+    position = max(-MAX_POSITION, min(command.position, MAX_POSITION))
+    if position != task.queue_position:
+        state.put(msgspec.structs.replace(task, queue_position=position))
+    return None
+
+
+def _must_restart(state: StateStore, task: Task, new: TaskSpec) -> bool:
+    """Return whether a running attempt must be restarted because aria2's options changed or the node no longer
+    qualifies."""
+    old = task.spec
+    compared = ("options", "headers", "checksum")  # the file gets its name when it is published
+    if any(getattr(old, name) != getattr(new, name) for name in compared):
+        return True
+    member = state.members.get(task.node or "")
+    return member is not None and not member.may_run(new.node, new.tags.items())
+
+
+def _reset_attempts() -> dict[str, Any]:
+    return {"failures": (), "failed_attempts": 0, "reason": ""}
+
+
+def _cancel(state: StateStore, command: Cancel, at: int) -> Outcome:
+    task = state.find(command.task)
+    if isinstance(task, Refusal):
+        return task
+    return state.move(task, "cancel", at, reason="", not_before=0, **NO_DATA)
+
+
+def _not_before(requested: int, at: int) -> int:
+    """Return the requested time if it is in the future, else 0 (at once)."""
+    return requested if requested > at else 0
+
+
+HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
+    Submit: _submit,
+    SetFileInfo: _set_file_info,
+    Assign: _assign,
+    Move: _move,
+    HandoffDone: _handoff_done,
+    Start: _start,
+    Complete: _complete,
+    CompleteEarlier: _complete_earlier,
+    Fail: failure_commands.fail,
+    Release: failure_commands.release,
+    Withdraw: _withdraw,
+    UseSpare: _use_spare,
+    Pause: _pause,
+    Resume: _resume,
+    Retry: _retry,
+    Relink: _relink,
+    Edit: _edit,
+    SetQueuePosition: _set_queue_position,
+    Cancel: _cancel,
+}

@@ -1,0 +1,99 @@
+"""The events that commands about tasks add to the history."""
+
+from ariacluster.domain.history import Kind, Note
+from ariacluster.domain.task import ASSIGNED, Task, TaskState
+from ariacluster_node.state.commands import (
+    Assign,
+    Cancel,
+    Command,
+    Complete,
+    CompleteEarlier,
+    Edit,
+    Fail,
+    Move,
+    Pause,
+    Release,
+    Relink,
+    Remove,
+    Resume,
+    Retry,
+    Start,
+    Submit,
+    UseOrigin,
+    UseSpare,
+    Withdraw,
+)
+
+KIND_BY_COMMAND: dict[type, Kind] = {
+    Submit: Kind.TASK_SUBMITTED,
+    Assign: Kind.TASK_ASSIGNED,
+    Move: Kind.TASK_MOVED,
+    Complete: Kind.TASK_COMPLETED,
+    CompleteEarlier: Kind.TASK_COMPLETED,
+    Pause: Kind.TASK_PAUSED,
+    Resume: Kind.TASK_RESUMED,
+    Retry: Kind.TASK_RETRIED,
+    Relink: Kind.TASK_RELINKED,
+    Edit: Kind.TASK_EDITED,
+    Cancel: Kind.TASK_CANCELED,
+    Remove: Kind.TASK_REMOVED,
+    UseSpare: Kind.TASK_RELEASED,
+    Withdraw: Kind.TASK_RELEASED,
+    UseOrigin: Kind.TASK_RELEASED,
+}
+"""Commands that always cause the same kind of event."""
+
+NODE_KINDS = frozenset(
+    {
+        Kind.TASK_ASSIGNED,
+        Kind.TASK_STARTED,
+        Kind.TASK_COMPLETED,
+        Kind.TASK_ATTEMPT_FAILED,
+        Kind.TASK_FAILED,
+        Kind.TASK_LOST,
+        Kind.TASK_RELEASED,
+        Kind.TASK_MOVED,
+    }
+)
+"""Kinds whose entries name the node."""
+
+
+def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind | None:
+    """Return the kind of event that `command` caused by changing the task `before` to `after`; None if it is not worth
+    an entry."""
+    if (kind := KIND_BY_COMMAND.get(type(command))) is not None:
+        return kind
+    assert before is None or after is None or before.id == after.id
+    match command:
+        case Start() if after is not None and (before is None or before.state is not after.state):
+            return Kind.TASK_STARTED
+        case Fail() | Release() if after is not None and after.state is TaskState.FAILED:
+            return Kind.TASK_FAILED
+        case Fail():
+            return Kind.TASK_ATTEMPT_FAILED
+        case Release(only_if_idle=True):
+            return Kind.TASK_RELEASED
+        case Release():
+            return Kind.TASK_LOST
+    return None
+
+
+def note_of(command: Command, before: Task | None, after: Task | None) -> Note | None:
+    """Return the event that `command` caused, if any; see `kind_of`."""
+    kind = kind_of(command, before, after)
+    if kind is None:
+        return None
+    row = after or before
+    assert row is not None
+    if kind is Kind.TASK_EDITED and before and after:
+        old, new = before.spec, after.spec
+        return Note(kind, row, detail=", ".join(n for n in new.__struct_fields__ if getattr(old, n) != getattr(new, n)))
+    if kind is Kind.TASK_COMPLETED and row.locations:
+        return Note(Kind.TASK_COPIED, row, node=row.locations[-1].node)
+    if kind not in NODE_KINDS:
+        return Note(kind, row)
+    return Note(kind, row, node=row.node or "", detail=_detail(row) if after else "")
+
+
+def _detail(row: Task) -> str:
+    return row.reason if row.state in ASSIGNED or row.state in (TaskState.PENDING, TaskState.FAILED) else ""

@@ -1,0 +1,432 @@
+"""Read and write partial downloads; aria2 control files."""
+
+import bisect
+import errno
+import os
+import stat
+import struct
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import structlog
+
+from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.file_names import split_path
+from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.storage.safe_paths import list_tree, real_folder, sync_path
+
+SUFFIX = ".aria2"
+"""The control file of X is X.aria2 beside it; X may be the folder of a torrent."""
+
+MAX_BYTES = 64 << 20
+"""Enough for half a billion pieces."""
+
+_VERSION = 1
+_BLOCK = 16 << 10
+"""aria2 tracks incomplete pieces in blocks of this size."""
+
+_HEAD = struct.Struct(">HII")
+_LENGTHS = struct.Struct(">IQQI")
+_COUNT = struct.Struct(">I")
+_PIECE = struct.Struct(">III")
+
+
+def needed(data: bytes) -> tuple[int, int]:
+    """Return the total length, and the minimum file size for the pieces that the control file lists.
+
+    Raises `Unavailable` if the control file is invalid, truncated or inconsistent.
+    """
+    try:
+        return _parsed(data)
+    except (struct.error, ValueError) as error:
+        why = "it is cut short" if isinstance(error, struct.error) else str(error)
+        raise Unavailable(f"The control file is not usable: {why}. The download starts over.") from None
+
+
+def completed_bytes(data: Path) -> int:
+    """Return the bytes in complete pieces that can be resumed. Holes don't tell: some file systems have none."""
+    partial, completed = offered(data), 0
+    for path in controls_of(partial) if partial else ():
+        control = (data / path).read_bytes()
+        at = _HEAD.size + _HEAD.unpack_from(control)[2]
+        piece_length, _, _, field_length = _LENGTHS.unpack_from(control, at)
+        completed += piece_length * int.from_bytes(_bytes(control, at + _LENGTHS.size, field_length)).bit_count()
+    return completed
+
+
+def has_info_hash(data: bytes) -> bool:
+    """Return whether the control file has an info hash. Its first 10 bytes are enough."""
+    return any(data[6:10])
+
+
+def _parsed(data: bytes) -> tuple[int, int]:
+    version, _extension, hash_length = _HEAD.unpack_from(data)
+    if version != _VERSION:
+        raise ValueError(f"its version is {version}, not {_VERSION}")
+    if hash_length not in (0, 20):
+        raise ValueError(f"its info hash has {hash_length} bytes")
+    at = _HEAD.size + hash_length
+    piece_length, total, _uploaded, field_length = _LENGTHS.unpack_from(data, at)
+    at += _LENGTHS.size
+    if piece_length == 0 or total == 0:
+        raise ValueError("it has no length")
+    pieces = -(-total // piece_length)
+    if field_length != -(-pieces // 8):
+        raise ValueError("its bitfield has another length than its pieces")
+    field = _bytes(data, at, field_length)
+    at += field_length
+    reach = min(total, (_last(field, pieces) + 1) * piece_length)
+    (in_flight,) = _COUNT.unpack_from(data, at)
+    at += _COUNT.size
+    for _ in range(in_flight):
+        index, length, field_length = _PIECE.unpack_from(data, at)
+        at += _PIECE.size
+        blocks = -(-length // _BLOCK)
+        if index >= pieces or not 0 < length <= piece_length or field_length != -(-blocks // 8):
+            raise ValueError("an incomplete piece is invalid")
+        last = _last(_bytes(data, at, field_length), blocks)
+        at += field_length
+        if last >= 0:
+            reach = max(reach, min(total, index * piece_length + min(length, (last + 1) * _BLOCK)))
+    if at != len(data):
+        raise ValueError("it is longer than it says")
+    return total, reach
+
+
+def _bytes(data: bytes, at: int, length: int) -> bytes:
+    if at + length > len(data):
+        raise struct.error
+    return data[at : at + length]
+
+
+def _last(field: bytes, count: int) -> int:
+    """Return the index of the last set bit, most significant bit first; -1 if there is none."""
+    for index in range(len(field) - 1, -1, -1):
+        if byte := field[index]:
+            last = index * 8 + 7 - ((byte & -byte).bit_length() - 1)
+            if last >= count:
+                raise ValueError("it lists pieces that don't exist")
+            return last
+    return -1
+
+
+log = structlog.get_logger()
+
+MAX_SEGMENTS = 1024
+"""Limit per file. Beyond it, small holes are transferred as data."""
+
+MAX_READ = 16 << 20
+"""Bytes in one read: they are held in memory."""
+
+_SMALL_HOLE = 64 << 10
+"""Sending this many zeros is cheaper than another request."""
+
+
+def offered(data: Path) -> Partial | None:
+    """Return the files in `data` that have a valid control file, with the control files last; None if there are none."""
+    found = {os.path.relpath(entry.path, data): entry for entry in list_tree(data)}
+    controls = {path for path in found if path.endswith(SUFFIX) and path.removesuffix(SUFFIX) in found}
+    files: set[str] = set()
+    kept: set[str] = set()
+    for path in controls:
+        top = path.removesuffix(SUFFIX)
+        below = {top} if found[top].is_file() else {p for p in found if p.startswith(f"{top}/") and found[p].is_file()}
+        why = _resume_problem(data, path, below - controls, single=found[top].is_file())
+        if why:
+            log.info("partial file left out", path=path, reason=why)
+            continue
+        files |= below - controls
+        kept.add(path)
+    if not files:
+        return None
+    return Partial(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(kept))))
+
+
+def single(data: Path | None) -> str | None:
+    """Return the name of the only resumable file directly in `data`.
+
+    Torrents are excluded, because aria2 would save the .torrent of a URL under that name.
+    """
+    partial = offered(data) if data else None
+    names = [file.path for file in partial.files if not file.path.endswith(SUFFIX)] if partial else []
+    if data is None or len(names) != 1 or "/" in names[0]:
+        return None
+    with (data / (names[0] + SUFFIX)).open("rb") as file:
+        return None if has_info_hash(file.read(10)) else names[0]
+
+
+def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
+    """Read a range of `file`. Raises `Unavailable` unless it is a regular file below `data` with the expected size."""
+    if not 0 <= length <= MAX_READ or offset < 0 or offset + length > file.size:
+        raise Unavailable(f"{file.path} has no such bytes; ask for at most {MAX_READ} of them.")
+    path = below(data, file.path)
+    with _Opened(path) as opened:
+        if opened.size != file.size:
+            raise Unavailable(f"{file.path} has changed its length; request the file list again.")
+        parts: list[bytes] = []
+        while length > 0 and (part := os.pread(opened.number, length, offset)):
+            parts.append(part)
+            offset += len(part)
+            length -= len(part)
+    if length:
+        raise Unavailable(f"{file.path} is shorter than expected; request the file list again.")
+    return b"".join(parts)
+
+
+def below(data: Path, path: str) -> Path:
+    """Return `path` below `data`. Raises `Unavailable` if it is missing or leads through a symlink."""
+    try:
+        parts = split_path(path)
+    except InvalidInput as error:
+        raise Unavailable(error.detail) from None
+    here = data
+    for part in parts[:-1]:
+        here = here / part
+        if not real_folder(here):
+            raise Unavailable(f"{path} is not there.")
+    return here / parts[-1]
+
+
+class _Opened:
+    """A plain file, open for reading, and its length."""
+
+    def __init__(self, path: Path) -> None:
+        try:
+            self.number = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        except FileNotFoundError:
+            raise Unavailable(f"{path.name} is not there.") from None
+        found = os.fstat(self.number)
+        self.size = found.st_size
+        if not stat.S_ISREG(found.st_mode):
+            os.close(self.number)
+            raise Unavailable(f"{path.name} is not a plain file.")
+
+    def __enter__(self) -> "_Opened":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        os.close(self.number)
+
+
+def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> str:
+    """Return why another node could not resume this download, or an empty string."""
+    try:
+        for name in (path, *files):
+            split_path(name)
+        sizes = [(data / name).lstat().st_size for name in files]
+        if not any(sizes):
+            return "it has no data yet"
+        fits((data / path).read_bytes(), sizes[0] if single else None)
+    except (InvalidInput, Unavailable) as error:
+        return error.detail
+    return ""
+
+
+def fits(held: bytes, size: int | None) -> None:
+    """Raise `Unavailable` if the control file is invalid or needs more than `size` bytes (None for several files)."""
+    total, reach = needed(held)
+    if size is not None and not reach <= size <= total:
+        raise Unavailable(
+            f"The control file claims {reach} of {total} bytes and the file has {size}. The download starts over."
+        )
+
+
+def _file(data: Path, path: str) -> PartialFile:
+    with _Opened(data / path) as opened:
+        return PartialFile(path=path, size=opened.size, segments=_merged(list(_segments(opened.number, opened.size))))
+
+
+def _segments(fd: int, size: int) -> Iterator[tuple[int, int]]:
+    """Return the ranges that contain data; the whole file if the file system does not report holes."""
+    at = 0
+    while at < size:
+        try:
+            start = os.lseek(fd, at, os.SEEK_DATA)
+            end = min(size, os.lseek(fd, start, os.SEEK_HOLE))
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # only a hole is left
+                return
+            if error.errno != errno.EINVAL:
+                raise
+            start, end = at, size
+        if start >= size:
+            return
+        yield start, end - start
+        at = end
+
+
+def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
+    """Merge ranges across small holes, and to limit their number."""
+    hole = _SMALL_HOLE
+    while True:
+        kept: list[tuple[int, int]] = []
+        for start, length in segments:
+            if kept and start - sum(kept[-1]) < hole:
+                start, length = kept[-1][0], start + length - kept[-1][0]
+                kept.pop()
+            kept.append((start, length))
+        if len(kept) <= MAX_SEGMENTS:
+            return tuple(kept)
+        hole *= 2
+
+
+INCOMING = "arriving"
+"""Folder for received control files until the transfer is complete."""
+
+MAX_FILES = 100_000
+MAX_SIZE = 1 << 50
+"""Bytes of one file."""
+
+
+class PartialWriter:
+    """Receive a partial download into empty folders. Thread-safe. Nothing is written after `end`."""
+
+    def __init__(self, folder: Path, data: Path, partial: Partial) -> None:
+        self._folder = folder
+        self._data = data
+        self._partial = partial
+        controls = controls_of(partial)
+        self._places: dict[str, Path] = {}
+        for number, file in enumerate(partial.files):
+            self._places[file.path] = folder / INCOMING / str(number) if file.path in controls else data / file.path
+        self._files = {file.path: file for file in partial.files}
+        self._controls = [file for file in partial.files if file.path in controls]
+        self._received: dict[str, list[tuple[int, int]]] = {file.path: [] for file in partial.files}
+        self._lock = threading.Lock()
+        self._ended = False
+
+    def make(self) -> None:
+        """Create sparse files of the full size."""
+        room = os.statvfs(self._folder)
+        if room.f_bavail * room.f_frsize < self._partial.length:
+            raise Unavailable(f"{self._partial.length} bytes are needed, and the disk has no room for them.")
+        (self._folder / INCOMING).mkdir()
+        for file in self._partial.files:
+            place = self._places[file.path]
+            place.parent.mkdir(parents=True, exist_ok=True)
+            fd = os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
+            try:
+                os.ftruncate(fd, file.size)
+            finally:
+                os.close(fd)
+
+    def write(self, file: PartialFile, offset: int, data: bytes) -> None:
+        if self._files.get(file.path) != file or offset < 0 or offset + len(data) > file.size:
+            raise Unavailable(f"This range is outside of {file.path}.")
+        with self._lock:
+            self._check_open()
+            fd = os.open(self._places[file.path], os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                at, left = offset, memoryview(data)
+                while left:
+                    wrote = os.pwrite(fd, left, at)
+                    at, left = at + wrote, left[wrote:]
+            finally:
+                os.close(fd)
+            _note(self._received[file.path], offset, offset + len(data))
+
+    def finish(self, partial: Partial) -> None:
+        """Verify and sync the data, then move the control files into place."""
+        if partial != self._partial:
+            raise Unavailable("Another transfer is in progress; start again.")
+        with self._lock:
+            self._check_open()
+            for file in self._partial.files:
+                if not all(
+                    _covers(self._received[file.path], start, start + length) for start, length in file.segments
+                ):
+                    raise Unavailable(f"{file.path} is incomplete.")
+                if self._places[file.path].lstat().st_size != file.size:
+                    raise Unavailable(f"{file.path} has the wrong length.")
+            for file in self._controls:
+                single = self._files.get(file.path.removesuffix(SUFFIX))
+                fits(self._places[file.path].read_bytes(), single.size if single else None)
+            self._ended = True
+            for file in self._partial.files:
+                sync_path(self._places[file.path])
+            folders = {parent for file in self._partial.files for parent in _folders(self._data, file.path)}
+            for folder in folders:
+                sync_path(folder)
+            sync_path(self._folder)
+            for file in self._controls:
+                os.replace(self._places[file.path], self._data / file.path)
+            for folder in folders:
+                sync_path(folder)
+            (self._folder / INCOMING).rmdir()
+
+    def end(self) -> None:
+        """Wait for running writes and reject later ones. Idempotent."""
+        with self._lock:
+            self._ended = True
+
+    def _check_open(self) -> None:
+        if self._ended:
+            raise Unavailable("Nothing is being received for this task any more.")
+
+
+def check(partial: Partial) -> None:
+    """Raise `InvalidInput` if another node's manifest has unsafe paths, inconsistent sizes or files that can't be resumed."""
+    if not 0 < len(partial.files) <= MAX_FILES:
+        raise _invalid(f"there are {len(partial.files)} files")
+    controls = controls_of(partial)
+    paths: set[str] = set()
+    above: set[str] = set()
+    for file in partial.files:
+        parts = split_path(file.path)
+        if file.path in paths:
+            raise _invalid(f"{file.path!r} is there twice")
+        paths.add(file.path)
+        tops = ["/".join(parts[: n + 1]) for n in range(len(parts))]
+        above.update(tops[:-1])
+        if file.path not in controls and not any(top + SUFFIX in controls for top in tops):
+            raise _invalid(f"{file.path!r} has no control file with it")
+        _check_lengths(file, MAX_BYTES if file.path in controls else MAX_SIZE)
+    if clash := above & paths:
+        raise _invalid(f"{min(clash)!r} is a file and a folder")
+    if controls == paths:
+        raise _invalid("there is no file but control files")
+
+
+def controls_of(partial: Partial) -> set[str]:
+    """Return the files that are control files of other files or folders."""
+    tops: set[str] = set()
+    for file in partial.files:
+        parts = file.path.split("/")
+        tops.update("/".join(parts[: n + 1]) for n in range(len(parts)))
+    named = {file.path for file in partial.files if file.path.endswith(SUFFIX)}
+    return {path for path in named if path.removesuffix(SUFFIX) in tops}
+
+
+def _check_lengths(file: PartialFile, longest: int) -> None:
+    if not 0 <= file.size <= longest or len(file.segments) > MAX_SEGMENTS:
+        raise _invalid(f"{file.path!r} has {file.size} bytes in {len(file.segments)} segments")
+    end = 0
+    for start, length in file.segments:
+        if start < end or length <= 0 or start + length > file.size:
+            raise _invalid(f"the segments of {file.path!r} do not fit its length")
+        end = start + length
+
+
+def _invalid(why: str) -> InvalidInput:
+    return InvalidInput(f"The other node's partial download is invalid: {why}.", field="files")
+
+
+def _folders(data: Path, path: str) -> list[Path]:
+    """Return the folders from `data` down to the parent of `path`."""
+    parts = split_path(path)[:-1]
+    return [data.joinpath(*parts[:n]) for n in range(len(parts) + 1)]
+
+
+def _note(spans: list[tuple[int, int]], start: int, end: int) -> None:
+    """Add [start, end) to `spans`, keeping them sorted and disjoint."""
+    first = bisect.bisect_left(spans, start, key=lambda span: span[1])
+    last = bisect.bisect_right(spans, end, key=lambda span: span[0])
+    if first < last:
+        start, end = min(start, spans[first][0]), max(end, spans[last - 1][1])
+    spans[first:last] = [(start, end)]
+
+
+def _covers(spans: list[tuple[int, int]], start: int, end: int) -> bool:
+    at = bisect.bisect_right(spans, start, key=lambda span: span[0]) - 1
+    return at >= 0 and spans[at][1] >= end

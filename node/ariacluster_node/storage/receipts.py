@@ -1,0 +1,173 @@
+"""Receipts of a batch, in one file, so that many small files share one fsync. Blocking.
+
+A receipt is valid while its task's data folder exists. The file is removed with the last of these folders. Before a
+folder is created again, its old receipt must be invalidated, or it would apply to the new folder after a crash.
+"""
+
+import os
+import secrets
+import threading
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ariacluster_node.storage.renames import Publication, checked
+from ariacluster_node.storage.safe_paths import stat_folder, sync_path, write_durably
+
+log = structlog.get_logger()
+
+_PREFIX, _SUFFIX = "round-", ".json"
+
+
+class ReceiptBatch(msgspec.Struct, frozen=True, kw_only=True):
+    """Receipts by task id."""
+
+    v: int = 1
+    receipts: dict[str, Publication]
+
+
+class ReceiptBatches:
+    """The receipts in one staging folder, which must exist before a write. Raises `OSError`."""
+
+    def __init__(self, staging: Path) -> None:
+        self._staging = staging
+        self._receipts: dict[str, dict[str, Publication]] = {}
+        self._place: tuple[int, int] | None = None
+        self._in: dict[str, str] = {}
+        """File name by task id, including tasks whose folder is gone."""
+        self._gone: set[str] = set()
+        self._lock = threading.Lock()
+
+    def load(self) -> None:
+        """Read the receipts once, and remove obsolete files."""
+        with self._lock:
+            self._known()
+
+    def get(self, task_id: str) -> Publication | None:
+        """The receipt of a task whose folder is there."""
+        with self._lock:
+            files = self._known()
+            if task_id not in self._in or task_id in self._gone:
+                return None
+            return files[self._in[task_id]][task_id]
+
+    def names(self, task_id: str) -> bool:
+        """Return whether a receipt for this id is stored, even if its folder is gone."""
+        with self._lock:
+            self._known()
+            return task_id in self._in
+
+    def write(self, receipts: Mapping[str, Publication]) -> None:
+        """Write the receipts durably."""
+        with self._lock:
+            files = self._known()
+            self._strike(receipts)
+            name = f"{_PREFIX}{secrets.token_hex(8)}{_SUFFIX}"
+            try:
+                self._save(name, dict(receipts))
+            except OSError:
+                with suppress(OSError):  # a failed write must not take effect after a restart
+                    (self._staging / name).unlink()
+                raise
+            files[name] = dict(receipts)
+            self._in.update(dict.fromkeys(receipts, name))
+
+    def correct(self, task_id: str, receipt: Publication) -> None:
+        """Durably replace the task's receipt."""
+        with self._lock:
+            files = self._known()
+            if (name := self._in.get(task_id)) is None:
+                raise FileNotFoundError(f"The receipt of task {task_id} is gone")
+            self._save(name, files[name] | {task_id: receipt})
+            files[name][task_id] = receipt
+
+    def strike(self, task_id: str) -> None:
+        """Durably invalidate the task's receipt."""
+        with self._lock:
+            self._known()
+            self._strike((task_id,))
+
+    def gone(self, task_ids: Collection[str]) -> None:
+        """The folders of these tasks were removed."""
+        with self._lock:
+            files = self._known()
+            names = {self._in[task_id] for task_id in task_ids if task_id in self._in}
+            self._gone.update(task_id for task_id in task_ids if task_id in self._in)
+            if empty := [name for name in names if self._gone.issuperset(files[name])]:
+                for name in empty:
+                    self._drop(name)
+                with suppress(FileNotFoundError):
+                    sync_path(self._staging)
+
+    def _strike(self, task_ids: Collection[str]) -> None:
+        files = self._known()
+        for name in {self._in[task_id] for task_id in task_ids if task_id in self._in}:
+            left = {task_id: files[name][task_id] for task_id in files[name] if task_id not in task_ids}
+            if self._gone.issuperset(left):
+                self._drop(name)
+                sync_path(self._staging)
+                continue
+            self._save(name, left)
+            for task_id in files[name].keys() - left.keys():
+                del self._in[task_id]
+                self._gone.discard(task_id)
+            files[name] = left
+
+    def _save(self, name: str, receipts: dict[str, Publication]) -> None:
+        try:
+            write_durably(self._staging / name, msgspec.json.encode(ReceiptBatch(receipts=receipts)))
+        except OSError:
+            with suppress(OSError):
+                (self._staging / f"{name}.new").unlink()
+            raise
+
+    def _drop(self, name: str) -> None:
+        files = self._known()
+        (self._staging / name).unlink(missing_ok=True)
+        for task_id in files.pop(name):
+            del self._in[task_id]
+            self._gone.discard(task_id)
+
+    def _known(self) -> dict[str, dict[str, Publication]]:
+        """Return the batches by file name. They are read again if the folder was replaced, for example by a remount."""
+        found = stat_folder(self._staging)
+        place = (found.st_dev, found.st_ino) if found else None
+        if place != self._place:
+            self._receipts.clear()
+            self._in.clear()
+            self._gone.clear()
+            names = [name for name in os.listdir(self._staging) if name.startswith(_PREFIX)] if place else []
+            for name in sorted(names):
+                if receipts := self._read(name):
+                    self._receipts[name] = receipts
+                    self._in.update(dict.fromkeys(receipts, name))
+                    self._gone.update(task_id for task_id in receipts if not self._is_there(task_id))
+            self._place = place
+        return self._receipts
+
+    def _read(self, name: str) -> dict[str, Publication]:
+        """Return the valid receipts in a file."""
+        path = self._staging / name
+        if not name.endswith(_SUFFIX):  # temporary file left by a crash
+            with suppress(OSError):
+                path.unlink()
+            return {}
+        try:
+            found = msgspec.json.decode(path.read_bytes(), type=ReceiptBatch)
+            if found.v != 1:
+                raise ValueError("not of this version")
+            receipts = {task_id: checked(receipt) for task_id, receipt in found.receipts.items()}
+        except (OSError, ValueError) as error:
+            log.warning("receipts unreadable", file=name, error=str(error))
+            return {}
+        if any(map(self._is_there, receipts)):
+            return receipts
+        with suppress(OSError):
+            path.unlink()
+        return {}
+
+    def _is_there(self, task_id: str) -> bool:
+        return (self._staging / task_id).is_dir()

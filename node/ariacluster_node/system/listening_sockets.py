@@ -1,0 +1,76 @@
+"""Choose free TCP ports and listen on them."""
+
+import contextlib
+import errno
+import socket
+from collections.abc import Sequence
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
+from ariacluster_node.system.config import Settings
+
+log = structlog.get_logger()
+
+
+class PortInUse(StartFailed):
+    """Another program listens on the port."""
+
+
+def listen(bind: str, port: int, purpose: str) -> socket.socket:
+    """Return a listening, non-blocking socket. Raise `PortInUse`, or `StartFailed` for any other reason. `purpose` names the
+    socket in the message.
+
+    `::` listens on all IPv6 and IPv4 addresses, or on all IPv4 ones if the system has no IPv6. The address of an IPv4 peer
+    reads `::ffff:192.0.2.1` then.
+    """
+    any_address = bind == "::"
+    try:
+        if any_address and not socket.has_dualstack_ipv6():
+            listener = socket.create_server(("0.0.0.0", port), backlog=512)
+        else:
+            family = socket.AF_INET6 if ":" in bind else socket.AF_INET
+            listener = socket.create_server((bind, port), family=family, backlog=512, dualstack_ipv6=any_address)
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            raise PortInUse(
+                f"Port {port} ({purpose}) is in use on {bind}. Stop the program that uses it, or choose another port with "
+                "--port or --peer-port."
+            ) from None
+        raise StartFailed(f"Can't listen on {bind} port {port} ({purpose}): {error.strerror or error}.") from None
+    listener.setblocking(False)
+    return listener
+
+
+def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:
+    """Return the first port that is free together with the `count` - 1 ports after it, or the first one if all are in use."""
+    for port in candidates:
+        with contextlib.suppress(PortInUse):
+            for number in range(port, port + count):
+                listen(bind, number, "").close()
+            return port
+    return candidates[0]
+
+
+def choose_ports(settings: Settings) -> Settings:
+    """Replace the automatic ports of the API and Raft by free ones."""
+    if not settings.port:
+        # Raft uses the port after the API's.
+        ports = range(DEFAULT_PORT, DEFAULT_PORT + 100, 10)
+        port = _find_free_port(settings.bind, ports, count=1 if settings.peer_port else 2)
+        settings = msgspec.structs.replace(settings, port=port)
+    return settings
+
+
+def listen_for_web_app(settings: Settings) -> socket.socket | None:
+    """Listen on the chosen port of the web app, or on the first free default port. Return None if that fails: the node can
+    download without it."""
+    for port in [settings.ui_port] if settings.ui_port else range(DEFAULT_UI_PORT, DEFAULT_UI_PORT + 10):
+        with contextlib.suppress(StartFailed):
+            return listen(settings.bind, port, "web app")
+    log.warning(
+        "port of the web app not available, choose another with --ui-port", port=settings.ui_port or DEFAULT_UI_PORT
+    )
+    return None

@@ -1,0 +1,121 @@
+"""Load, disk space, name and address of this machine."""
+
+import asyncio
+import ipaddress
+import socket
+import threading
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+import psutil
+
+
+class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
+    """The load of this machine. Disk sizes in bytes; `cpu` and `memory` in percent."""
+
+    disk_free: int
+    disk_total: int
+    cpu: float
+    memory: float
+
+
+class Machine(Protocol):
+    """The machine that this node runs on."""
+
+    async def stats(self) -> SystemStats:
+        """Return the current load, with the disk of the download folder."""
+
+
+# Any remote address works (these are from RFC 5737 and RFC 3849): connecting a UDP socket only looks up the route.
+_REMOTE_ADDRESSES = ("203.0.113.1", 9)
+_FAR_AWAY_V6 = ("2001:db8::1", 9)
+
+_INTERFACES = Path("/sys/class/net")
+"""Shows which interfaces are physical and which are virtual (bridges, tunnels)."""
+
+
+class LocalMachine:
+    """Implement `Machine`. If the download `folder` is missing, the disk of its nearest parent is reported."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder.absolute()
+        # psutil's own "since the last call" counts per thread, and these calls come from a pool of them.
+        self._cpu_before: tuple[float, float] | None = None
+        self._lock = threading.Lock()
+
+    async def stats(self) -> SystemStats:
+        """Return the current values. `cpu` is the mean since the last call, and 0 at first."""
+        return await asyncio.to_thread(self._stats)
+
+    def _stats(self) -> SystemStats:
+        free, total = self._disk()
+        with self._lock:
+            cpu = self._cpu()
+        return SystemStats(disk_free=free, disk_total=total, cpu=cpu, memory=psutil.virtual_memory().percent)
+
+    def _disk(self) -> tuple[int, int]:
+        for folder in (self._folder, *self._folder.parents):
+            try:
+                usage = psutil.disk_usage(str(folder))
+            except OSError:
+                continue
+            return usage.free, usage.total
+        return 0, 0
+
+    def _cpu(self) -> float:
+        times = psutil.cpu_times()
+        # A guest's time is counted in user and nice already (proc(5), "/proc/stat").
+        total = sum(times) - getattr(times, "guest", 0.0) - getattr(times, "guest_nice", 0.0)
+        idle = times.idle + getattr(times, "iowait", 0.0)
+        before, self._cpu_before = self._cpu_before, (total, idle)
+        if before is None or total <= before[0]:
+            return 0.0
+        share = 1 - (idle - before[1]) / (total - before[0])
+        return round(100 * min(1.0, max(0.0, share)), 1)
+
+
+def local_address(bind: str = "0.0.0.0") -> str:
+    """Return this machine's address on the LAN, without sending anything.
+
+    Uses the source address of the default route, else that of an interface (network cards first), else 127.0.0.1. IPv6
+    is considered if `bind` is `::`. Link-local addresses (`fe80::1%eth0`) come last, because their scope is only valid
+    here.
+    """
+    families = [socket.AF_INET, socket.AF_INET6] if bind == "::" else [socket.AF_INET]
+    for family in families:
+        if (address := _default_route_address(family)) is not None:
+            return address
+    return min(_interface_addresses(families), default=(0, 0, "", "127.0.0.1"))[-1]
+
+
+def _default_route_address(family: int) -> str | None:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.setblocking(False)
+            probe.connect(_REMOTE_ADDRESSES if family == socket.AF_INET else _FAR_AWAY_V6)
+            address = str(probe.getsockname()[0])
+    except OSError:  # no default route, or no IPv6
+        return None
+    # Other machines can use neither loopback nor a link-local address without its scope.
+    return None if ipaddress.ip_address(address.partition("%")[0]).is_link_local else address
+
+
+def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, str, str]]:
+    """Return the addresses of interfaces that are up, each with its sort key."""
+    up = {name for name, stats in psutil.net_if_stats().items() if stats.isup}
+    for name, addresses in psutil.net_if_addrs().items():
+        card = not (_INTERFACES / name / "device").exists()
+        for address in addresses:
+            if name not in up or address.family not in families:
+                continue
+            known = ipaddress.ip_address(address.address.partition("%")[0])
+            if not known.is_loopback:
+                kind = 2 * known.is_link_local + (known.version == 6)
+                yield kind, card, name, str(address.address)
+
+
+def host_name() -> str:
+    """The machine's name without its domain; the default name of its node."""
+    return socket.gethostname().split(".")[0] or "node"

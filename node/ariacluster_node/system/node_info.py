@@ -1,0 +1,96 @@
+"""A node's announcement of itself, its request to join a cluster, and the membership that it gets."""
+
+import re
+
+import msgspec
+
+from ariacluster.domain.member import host_port
+
+_CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
+"""Cluster ids are part of folder and file names on the nodes."""
+
+
+class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """A node as announced over mDNS.
+
+    `cluster_id` is empty while the node has no cluster. `address:port` is its API; `raft_port` is its Raft port (0:
+    unknown). `invited`: the node has no cluster and does not create one, because it was told which cluster to join.
+    `run_id` distinguishes two runs of the same node; it is not announced.
+
+    About its cluster: `members` is the number of members; `created_at` is the creation time in ms since the epoch (0:
+    unknown); `single_node` means that the cluster has never had another member and has no tasks; `recovered_from` is
+    the id of the cluster that it was recovered from.
+    """
+
+    node_id: str
+    node_name: str
+    cluster_name: str
+    cluster_id: str = ""
+    address: str
+    port: int
+    raft_port: int = 0
+    version: str = ""
+    members: int = 0
+    created_at: int = 0
+    single_node: bool = False
+    recovered_from: str = ""
+    invited: bool = False
+    run_id: str = ""
+
+    @property
+    def api_address(self) -> str:
+        """`host:port` of its API."""
+        return host_port(self.address, self.port)
+
+    @property
+    def raft_address(self) -> str | None:
+        """`host:port` of its Raft port, or None if unknown."""
+        return host_port(self.address, self.raft_port) if self.raft_port else None
+
+
+class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's request to join a cluster.
+
+    `from_cluster`: the cluster that the node belongs to and whose tasks it brings along; empty for a new node.
+    `disconnected`: the node can no longer export that cluster's tasks, so it is admitted only where that cluster is
+    known to have been merged. `command_version`: the newest command version that it understands
+    (`commands.COMMAND_VERSION`).
+    """
+
+    node_id: str
+    node_name: str
+    cluster_name: str
+    version: str
+    from_cluster: str = ""
+    disconnected: bool = False
+    command_version: int = 1
+
+
+class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A node's credentials for its cluster: sent to a node that is admitted, and stored on disk.
+
+    `key` is the cluster key in hex. `peers` and `api_addresses` map the members' node ids to their last known Raft and
+    API addresses (`host:port`), so that a node can find the others again.
+
+    `created_at` and `recovered_from`: see `NodeInfo`. `single_node`: the cluster has never had another member; this is
+    cleared on disk before the key is given to another node. `former`: keys of the clusters that this node has left, by
+    id; never sent to other nodes. `proof`: see `successor_proof`; sent only to nodes that come from another cluster.
+    """
+
+    cluster_id: str
+    cluster_name: str
+    key: str
+    peers: dict[str, str]
+    api_addresses: dict[str, str] = {}
+    created_at: int = 0
+    single_node: bool = False
+    recovered_from: str = ""
+    former: dict[str, str] = {}
+    proof: str = ""
+
+    def __post_init__(self) -> None:
+        if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):
+            raise ValueError("cluster_id must be letters and digits, and key must be hex digits")
+
+    def __repr__(self) -> str:  # without the key, which must never be logged
+        return f"Membership(cluster_id={self.cluster_id!r}, cluster_name={self.cluster_name!r}, peers={self.peers!r})"

@@ -1,0 +1,82 @@
+"""Decide at which addresses a node may contact other nodes.
+
+Strangers and members name these addresses, in reports, join answers and the log. They must not lead the node to a service that
+its machine hides from the network.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable
+
+from ariacluster.domain.member import parse_address
+from ariacluster.protocol.allowed_networks import LINK_LOCAL, LOOPBACK, contains, is_this_machine, on_link
+from ariacluster_node.system.node_info import NodeInfo
+
+
+class PeerAddresses:
+    """The check before every connection to a peer. Addresses are `host:port`. Thread-safe.
+
+    `own_address` returns this node's IP address. `invited`: the addresses that its owner has given; only these may be names.
+    `neighbors` returns the addresses of the cluster's other nodes that are known to run on this machine, and may block.
+    `is_node_port` returns whether such a node has the port; it may know more of them.
+    """
+
+    def __init__(
+        self,
+        own_address: Callable[[], str] = lambda: "127.0.0.1",
+        invited: Collection[str] = (),
+        neighbors: Callable[[], Collection[str]] = tuple,
+        is_node_port: Callable[[int], bool] = lambda _: False,
+    ) -> None:
+        self._is_node_port = is_node_port
+        self._own_address = own_address
+        self._invited = invited
+        self._neighbors = neighbors
+        self._heard_over_loopback: set[str] = set()
+
+    async def check(self, address: str) -> tuple[str, int]:
+        """Return host and port to connect to. Raise `ValueError` if the address is invalid or not allowed."""
+        if address in self._invited:
+            host, _, number = address.rpartition(":")
+            return host.strip("[]"), int(number)
+        host, port = parse_address(address)
+        if not await self._is_allowed(address, host, port):
+            raise ValueError("no node is known at this local address")
+        return host, port
+
+    async def _is_allowed(self, address: str, host: str, port: int) -> bool:
+        if contains(LOOPBACK, host):
+            return (
+                contains(LOOPBACK, self._own_address())
+                or address in self._heard_over_loopback
+                or address in await asyncio.to_thread(self._neighbors)
+            )
+        if is_this_machine(host):
+            return self._is_node_port(port) or any(
+                neighbor.endswith(f":{port}") for neighbor in await asyncio.to_thread(self._neighbors)
+            )
+        # Without a scope or a network of its own, a link-local address is a cloud provider's service.
+        return not contains(LINK_LOCAL, host) or host.startswith("fe80:") or contains(on_link(), host)
+
+    def accepted(self, source: str, reports: Iterable[NodeInfo]) -> list[NodeInfo]:
+        """Return the reports that `accept` believes. Takes a system call for each."""
+        return [node for node in reports if self.accept(source, [node.api_address, node.raft_address])]
+
+    def accept(self, source: str, addresses: Iterable[str | None]) -> bool:
+        """Return whether to believe the machine at the IP address `source` that a node has these addresses."""
+        try:
+            hosts = {address: parse_address(address)[0] for address in addresses if address is not None}
+        except ValueError:
+            return False
+        if contains(LOOPBACK, source):
+            self._heard_over_loopback.update(hosts)
+            return True
+        return all(_may_name(source, host) for host in set(hosts.values()))
+
+
+def _may_name(source: str, host: str) -> bool:
+    """A machine can't know nodes at addresses that are out of its own reach, and those of this machine speak for themselves."""
+    if contains(LOOPBACK, host):
+        return False
+    if is_this_machine(host):
+        return is_this_machine(source)
+    return not contains(LINK_LOCAL, host) or contains(LINK_LOCAL, source)

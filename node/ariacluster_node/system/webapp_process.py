@@ -1,0 +1,136 @@
+"""Run the web app as a child process, but only while somebody uses it: it needs more memory than the node.
+
+This is socket activation. The node holds the listening socket and passes it to the web app when a browser connects. Connections
+wait in the socket's backlog while the web app starts, so none is refused.
+"""
+
+import asyncio
+import contextlib
+import socket
+import sys
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+
+import msgspec
+import structlog
+
+from ariacluster_node.system.child_environment import child_environment
+
+log = structlog.get_logger()
+
+PACKAGE = "ariacluster_ui"
+
+IDLE_TIMEOUT_S = 60.0
+"""The web app exits after this time without a visitor."""
+
+TAIL = 5
+"""Number of its last lines to log when it fails."""
+
+MAX_LINE = 8192
+
+
+class RestartTimings(msgspec.Struct, frozen=True, kw_only=True):
+    """Seconds: first and longest restart delay, length of a stable run, and time to exit."""
+
+    first: float = 1.0
+    longest: float = 60.0
+    steady: float = 60.0
+    end: float = 5.0
+
+
+class WebApp:
+    """Starts `command` whenever a connection waits on `listener`. The process inherits the socket."""
+
+    def __init__(self, command: Sequence[str], listener: socket.socket, timings: RestartTimings | None = None) -> None:
+        self._command = [*command, "--socket", str(listener.fileno())]
+        self._listener = listener
+        self._timings = timings or RestartTimings()
+
+    async def run(self) -> None:
+        """Run until cancelled, and leave no process behind."""
+        clock = asyncio.get_running_loop().time
+        pause = self._timings.first
+        while True:
+            await self._wait_for_visitor()
+            since = clock()
+            code, text = await self._run_process()
+            if clock() - since >= self._timings.steady:
+                pause = self._timings.first
+            if code == 0:
+                log.info("web app stopped until the next visitor")
+                continue
+            log.warning("web app exited", code=code, output=text, next_try_in=pause)
+            await asyncio.sleep(pause)
+            pause = min(self._timings.longest, pause * 2)
+
+    async def _wait_for_visitor(self) -> None:
+        loop, connected = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._listener, connected.set)
+        try:
+            await connected.wait()
+        finally:
+            loop.remove_reader(self._listener)
+
+    async def _run_process(self) -> tuple[int | None, str]:
+        """Return the exit code, or None if the process could not start, and its last lines."""
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *self._command,
+                stdin=asyncio.subprocess.PIPE,  # it ends when this closes, so also when the node is killed
+                stdout=asyncio.subprocess.DEVNULL,
+                stderr=asyncio.subprocess.PIPE,
+                env=child_environment(),
+                pass_fds=[self._listener.fileno()],
+                process_group=0,  # Ctrl-C in a terminal is for the node, which ends it
+            )
+        except OSError as error:
+            return None, error.strerror or str(error)
+        log.info("web app started", pid=process.pid)
+        assert process.stderr is not None
+        last: deque[str] = deque(maxlen=TAIL)
+        try:
+            async for line in _lines(process.stderr):
+                last.append(line)
+                log.debug("web app", output=line)
+            return await process.wait(), " ".join(last)
+        finally:
+            await self._end(process)
+
+    async def _end(self, process: asyncio.subprocess.Process) -> None:
+        """Terminate the process, and kill it if that takes too long."""
+        with contextlib.suppress(ProcessLookupError):
+            if process.returncode is None:
+                process.terminate()
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(process.wait(), self._timings.end)
+            if process.returncode is None:
+                process.kill()
+        await process.wait()
+
+
+async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
+    """Yield the lines of the stream, long ones in pieces."""
+    while text := await stream.read(MAX_LINE):
+        for line in text.decode(errors="replace").splitlines():
+            if line.strip():
+                yield line.strip()
+
+
+def command(
+    *,
+    urls: Sequence[str],
+    storage: str,
+    names: Sequence[str] = (),
+    networks: Sequence[str] = (),
+    idle_timeout_s: float = IDLE_TIMEOUT_S,
+) -> list[str]:
+    """Return the command line of the web app."""
+    return [
+        # -P: don't import modules from the current folder.
+        *(sys.executable, "-P", "-m", f"{PACKAGE}.main"),
+        f"--storage={storage}",
+        f"--idle-timeout={idle_timeout_s}",
+        *(f"--url={url}" for url in urls),
+        *(f"--allow-host={name}" for name in names),
+        *(f"--allow-network={network}" for network in networks),
+    ]

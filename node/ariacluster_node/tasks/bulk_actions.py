@@ -1,0 +1,129 @@
+"""Run one action on all tasks that match a filter."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from itertools import islice, repeat
+
+import msgspec
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, by_code
+from ariacluster.messages import message
+from ariacluster.protocol.problems import problem_of
+from ariacluster.protocol.requests import BulkRequest, TaskPatch
+from ariacluster.protocol.resources import BatchItem, BulkResult
+from ariacluster.protocol.routes import TASK_BULK_ACTIONS
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry
+from ariacluster_node.state.locations import stored_bytes
+from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.query import TaskQuery
+from ariacluster_node.tasks.submit import check_expanded
+
+COMMANDS: dict[str, Callable[[str], Pause | Resume | Retry | Cancel | Remove]] = {
+    "pause": Pause,
+    "resume": Resume,
+    "retry": Retry,
+    "cancel": Cancel,
+    "remove": Remove,
+    "delete": partial(Remove, data=True),
+}
+"""Actions that are a single command. The others check each task first."""
+
+CHUNK_SIZE = 4_000
+"""Tasks per round of proposals."""
+
+MAX_AT_ONCE = 64
+"""Tasks that are moved or edited at a time."""
+
+MAX_REPORTED = 100
+"""Refused tasks listed in the response. The count includes all."""
+
+
+class Bulk:
+    """Runs an action on many tasks."""
+
+    def __init__(self, replica: Replica, task_query: TaskQuery, tasks: TaskActions, members: NodeActions) -> None:
+        self._replica = replica
+        self._task_query = task_query
+        self._tasks = tasks
+        self._members = members
+
+    async def run_action(self, request: BulkRequest) -> BulkResult:
+        """Run the action on each matching task; some may refuse it. Committed when this returns. If an error interrupts
+        it, a part is done and the request can be repeated."""
+        if request.action not in TASK_BULK_ACTIONS:
+            raise InvalidInput(
+                message("request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS)), field="action"
+            )
+        try:
+            selector = self._task_query.parse_filter(request.matching)
+        except NotFound as error:
+            raise InvalidInput(error.message, field="matching.node") from None
+        if selector.plain and not selector.states:
+            raise InvalidInput(
+                "request.no_filter",
+                field="matching",
+            )
+        run = self._each(request) if request.action not in COMMANDS else partial(self._propose, request.action)
+        done: list[str] = []
+        refused: list[BatchItem] = []
+        refused_count = 0
+        found = await self._task_query.matching(selector)
+        check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
+        freed_bytes = self._size_of(found) if request.action == "delete" else 0
+        if request.dry_run:
+            return BulkResult(done_count=len(found), refused_count=0, done=[], refused=[], freed_bytes=freed_bytes)
+        task_ids = iter(found)
+        while chunk := list(islice(task_ids, CHUNK_SIZE)):
+            for task_id, refusal in zip(chunk, await run(chunk), strict=True):
+                if refusal is None:
+                    done.append(task_id)
+                    continue
+                refused_count += 1
+                if len(refused) < MAX_REPORTED:
+                    refused.append(BatchItem(id=task_id, problem=problem_of(refusal)))
+        return BulkResult(
+            done_count=len(done), refused_count=refused_count, done=done, refused=refused, freed_bytes=freed_bytes
+        )
+
+    async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
+        commands = [COMMANDS[action](task_id) for task_id in task_ids]
+        outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
+        return [by_code(one.code)(one.detail) if isinstance(one, Refusal) else None for one in outcomes]
+
+    def _each(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
+        """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""
+        change: Callable[[str], Awaitable[object]]
+        if request.action in ("move", "copy"):
+            if request.node is None:
+                raise InvalidInput(message("request.no_node", action=request.action), field="node")
+            send = self._tasks.move if request.action == "move" else self._tasks.copy
+            change = partial(send, target=self._members.named(request.node))
+        else:
+            if request.changes in (None, TaskPatch()):
+                raise InvalidInput("request.no_changes", field="changes")
+            change = partial(self._tasks.edit, patch=request.changes)
+        limit = asyncio.Semaphore(MAX_AT_ONCE)
+
+        async def attempt(task_id: str) -> AriaClusterError | None:
+            async with limit:
+                try:
+                    await change(task_id)
+                except AriaClusterError as error:
+                    if error.status >= 500:  # not about this task
+                        raise
+                    # The traceback would keep the data of each refused task in memory.
+                    return by_code(error.code)(error.message, field=error.field, task=error.task)
+                return None
+
+        async def run(task_ids: Sequence[str]) -> list[AriaClusterError | None]:
+            return await asyncio.gather(*map(attempt, task_ids))
+
+        return run
+
+    def _size_of(self, task_ids: Iterable[str]) -> int:
+        """Return the size of the tasks' files in bytes."""
+        table = self._replica.table
+        return sum(stored_bytes(table.tasks[task_id], table.members) for task_id in task_ids if task_id in table.tasks)

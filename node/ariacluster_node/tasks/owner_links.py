@@ -1,0 +1,138 @@
+"""Links to this machine that the node's owner has added. Only they may be downloaded without `--allow-local`.
+
+The permissions are in the data folder, not in the log, which every member can write. Each is for one task with the request that
+the owner entered: it doesn't hold for a copy of the task, or after a change of its links, headers or route.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.origin_servers import origins_of
+from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.protocol.allowed_networks import ip_of, is_own_name, is_this_machine
+from ariacluster.protocol.host_check import KnownHosts
+from ariacluster_node.cluster.node_state import Permission
+from ariacluster_node.state.commands import Submit
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+
+HOSTS_FILE = Path("/etc/hosts")
+
+LOOKUP_TIMEOUT_S = 1.0
+"""The names of this machine are in its hosts file or on the LAN. A dead name server must not hold up other links."""
+
+MAX_LOOKUPS = 16
+"""Names that are looked up for one request. A long list of links must not flood the name server."""
+
+HARMLESS_OPTIONS = frozenset(
+    {
+        "connect-timeout", "lowest-speed-limit", "max-connection-per-server", "max-download-limit", "max-tries",
+        "max-upload-limit", "min-split-size", "retry-wait", "seed-ratio", "seed-time", "select-file", "split", "timeout",
+    }
+)  # fmt: skip
+"""Anybody may change these: they don't decide what the server is asked."""
+
+
+class OwnerLinks:
+    """`permissions`: by task id, as last passed to `save`. `lookup` returns the addresses of a name or raises `OSError`; None
+    if names are for a proxy to look up. `names`: those that the owner has given to this machine."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        me: Member,
+        secrets: CredentialStore,
+        permissions: dict[str, Permission],
+        *,
+        save: Callable[[dict[str, Permission]], Awaitable[None]],
+        lookup: Callable[[str], Awaitable[list[str]]] | None,
+        names: KnownHosts,
+    ) -> None:
+        self._names = names
+        self._replica = replica
+        self._me = me
+        self._secrets = secrets
+        self._permissions = permissions
+        self._from_earlier_runs = set(permissions)
+        self._save = save
+        self._lookup = lookup
+        self._saving = asyncio.Lock()
+
+    def servers_of(self, task: Task) -> tuple[str, ...]:
+        """Return the servers on this machine (`host:port`) that the task may use."""
+        with suppress(AriaClusterError):
+            if (known := self._permissions.get(task.id)) and known.request == self._digest(task.spec):
+                return known.servers
+        return ()
+
+    async def permit(self, submits: Sequence[Submit]) -> list[Submit]:
+        """Durably permit the owner's new tasks whose links lead to this machine. Return all tasks; those are tied to this
+        node, because their links lead to another machine elsewhere."""
+        origins = {
+            submit.task: origins_of(submit.spec)
+            for submit in submits
+            if self._me.may_run(submit.spec.node, submit.spec.tags.items())
+        }
+        own = await self._own_hosts(_host_of(origin) for some in origins.values() for origin in some)
+        new = {
+            submit.task: Permission(self._digest(submit.spec), servers)
+            for submit in submits
+            if (servers := tuple(origin for origin in origins.get(submit.task, ()) if _host_of(origin) in own))
+        }
+        if new:
+            await self._add(new)
+        replace = msgspec.structs.replace
+        return [replace(one, spec=replace(one.spec, node=self._me.id)) if one.task in new else one for one in submits]
+
+    async def _own_hosts(self, hosts: Iterable[str]) -> set[str]:
+        """Return the hosts that are this machine."""
+        distinct = dict.fromkeys(hosts)
+        own = await asyncio.to_thread(lambda: {one for one in distinct if is_own_name(one) or is_this_machine(one)})
+
+        async def look_up(name: str) -> None:
+            with suppress(OSError):  # includes TimeoutError
+                async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                    if self._lookup and any(map(is_this_machine, await self._lookup(name))):
+                        own.add(name)
+
+        names = await asyncio.to_thread(self._chosen_by_owner, distinct.keys() - own)
+        await asyncio.gather(*map(look_up, names[:MAX_LOOKUPS]))
+        return own
+
+    def _chosen_by_owner(self, hosts: Iterable[str]) -> list[str]:
+        """Return the names with which the owner may mean this machine. Anybody can point a public name to it. Blocking."""
+        listed: set[str] = set()
+        with suppress(OSError):
+            lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
+            listed = {name for line in lines for name in line.partition("#")[0].split()[1:]}
+        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self._names)]
+
+    async def _add(self, new: dict[str, Permission]) -> None:
+        async with self._saving:
+            # Tasks of this run may still be on their way into the table.
+            is_complete = self._replica.ready and self._replica.import_done
+            removed = self._from_earlier_runs - self._replica.table.tasks.keys() if is_complete else set()
+            permissions = {task: one for task, one in self._permissions.items() if task not in removed} | new
+            try:
+                await self._save(permissions)
+            except StartFailed as error:
+                raise Unavailable(error.message) from None
+            self._permissions = permissions
+
+    def _digest(self, spec: TaskSpec) -> str:
+        """Identify what the task sends to its servers. Decrypted, because a merge of clusters changes the key."""
+        spec = self._secrets.decrypt(spec)
+        options = {key: value for key, value in spec.options.items() if key not in HARMLESS_OPTIONS}
+        request = (spec.urls, spec.headers, options, spec.document)
+        return hashlib.sha256(msgspec.json.encode(request, order="deterministic")).hexdigest()
+
+
+def _host_of(origin: str) -> str:
+    return origin.rpartition(":")[0]

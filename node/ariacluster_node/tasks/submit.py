@@ -1,0 +1,406 @@
+"""Submit tasks, one or thousands, and edit them. Only the form of a new task is checked here, because this node's table may
+be outdated: its delivery and duplicates are decided when the log entry is applied.
+"""
+
+import asyncio
+import hashlib
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from itertools import accumulate
+from secrets import token_hex
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+
+from ariacluster.domain import aria2_options, task_validation
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    InvalidInput,
+    PayloadTooLarge,
+    TaskExists,
+    TaskNotFound,
+    TaskRemoved,
+    by_code,
+)
+from ariacluster.domain.task import FINAL, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.messages import message
+from ariacluster.protocol import input_file
+from ariacluster.protocol.problems import problem_of
+from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch
+from ariacluster.protocol.resources import BatchItem, BatchResult
+from ariacluster.protocol.routes import MAX_BATCH
+from ariacluster.units import format_size
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.state.commands import Edit, Refusal, Relink, Submit
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.delivery_rules import check_target
+from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.system import credentials
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.response_budget import ResponseBudget
+from ariacluster_node.tasks.owner_links import OwnerLinks
+from ariacluster_node.tasks.uploads import Documents
+
+CHUNK_SIZE = 200
+"""Task ids that are made at a time."""
+
+TURN_S = 0.002
+"""Seconds of validation before the event loop continues with other work."""
+
+MAX_REQUEST_BYTES = 16 * 1024 * 1024
+"""Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
+
+MAX_EXPANDED_BYTES = 2 * MAX_REQUEST_BYTES
+"""Limit of a request if what it says about all its tasks were repeated for each: the size of the largest batch."""
+
+SHORT_ITEM_BYTES = 256
+"""Size of a task's result without explanations, at most."""
+
+EDIT_ATTEMPTS = 3
+"""Attempts per edit: somebody else may change the same task meanwhile."""
+
+PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
+"""Stands for the link of an uploaded document during validation. The same rules apply to both."""
+
+COPY_PLACEHOLDER = "http://copy.invalid/"
+"""The same for a copy, which may have a checksum."""
+
+NOTHING = TaskSpec(urls=())
+
+FIXED_IN_COPIES = ("out", "dir", "checksum", "node", "deliver_to", "copies")
+
+_Wanted = TaskCreate | Callable[[], TaskCreate] | InvalidInput
+"""A task of a batch. Those of a list are made one at a time, because each has a copy of the defaults."""
+
+
+class Submissions:
+    """Accepts new tasks and changes of tasks."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        local_node: LocalNode,
+        clock: Clock,
+        secrets: CredentialStore,
+        documents: Documents,
+        owner_links: OwnerLinks | None = None,
+    ) -> None:
+        """`owner_links`: None if links to this machine need no permission."""
+        self._owner_links = owner_links
+        self._replica = replica
+        self._local_node = local_node
+        self._clock = clock
+        self._secrets = secrets
+        self._documents = documents
+
+    async def submit(
+        self,
+        create: TaskCreate,
+        key: str | None,
+        *,
+        task_id: str = "",
+        by_owner: bool = False,
+        repeats: Task | None = None,
+    ) -> str:
+        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
+        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
+        `owner_links`. `repeats`: the task from which `create` has its secrets."""
+        spec = await self._with_document(create) or self._spec(create, repeats)
+        await self._catch_up()
+        task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
+        submit = self._command(task_id, spec, create, key)
+        [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))
+        if isinstance(outcome, Refusal):
+            raise _refused(outcome)
+        return task_id
+
+    async def submit_all(
+        self, creates: Sequence[TaskCreate], key: str | None, *, by_owner: bool = False
+    ) -> BatchResult:
+        """Submit several tasks; some may be refused. Committed when this returns. Of two duplicates, the first is accepted."""
+        result = await self._submit_batch([(0, create) for create in creates], key, field="tasks", by_owner=by_owner)
+        return _within_budget(result)
+
+    async def import_list(self, request: ImportRequest, key: str | None) -> BatchResult:
+        """Submit the tasks of a list or aria2 input file. `defaults` applies where the list has no value."""
+        defaults = request.defaults
+        if any(value is not None for value in (defaults.url, defaults.urls, defaults.torrent, defaults.metalink)):
+            raise InvalidInput("input.links_in_defaults", field="defaults")
+        entries, problems = await finish_in_thread(input_file.read, request.text, MAX_BATCH)
+        shared = len(msgspec.json.encode(defaults))
+        check_expanded((shared + len(msgspec.json.encode(entry._replace(skipped=[]))) for entry in entries), "text")
+        broken = {problem.entry or -problem.line: problem for problem in reversed(problems)}
+        wanted: list[tuple[int, _Wanted]] = []
+        for entry in entries:
+            if (problem := broken.pop(entry.line, None)) is not None:
+                wanted.append((entry.line, InvalidInput(problem.message, field="text")))
+            else:
+                wanted.append((entry.line, partial(entry.to_task, defaults)))
+        wanted += [(problem.line, InvalidInput(problem.message, field="text")) for problem in broken.values()]
+        wanted.sort(key=lambda item: item[0])
+        if not wanted:
+            raise InvalidInput("input.empty_list", field="text")
+        result = await self._submit_batch(wanted, key, field="text")
+        skipped = {entry.line: entry.skipped for entry in entries}
+        results = [msgspec.structs.replace(item, skipped=skipped.get(item.line, [])) for item in result.results]
+        return _within_budget(msgspec.structs.replace(result, results=results))
+
+    async def edit(self, task_id: str, patch: TaskPatch) -> None:
+        """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
+        for left in reversed(range(EDIT_ATTEMPTS)):
+            task = self._replica.table.tasks.get(task_id)
+            if task is None:
+                raise TaskNotFound(message("refused.no_task", id=task_id))
+            spec = self._patched(task, patch)
+            size = await self._size_of(spec, task.spec)
+            try:
+                await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
+                return
+            except Conflict:
+                row = self._replica.table.tasks.get(task.id)
+                if not left or row is None or row.state in FINAL or row.spec == task.spec:
+                    raise
+
+    # -- inside -------------------------------------------------------------------------------------------------
+
+    async def _submit_batch(
+        self,
+        wanted: Sequence[tuple[int, _Wanted]],
+        key: str | None,
+        *,
+        field: str,
+        by_owner: bool = False,
+    ) -> BatchResult:
+        if len(wanted) > MAX_BATCH:
+            raise InvalidInput(message("request.many_tasks", most=MAX_BATCH, n=len(wanted)), field=field)
+        await self._catch_up()
+        results: list[BatchItem] = []
+        submits: list[Submit] = []
+        places: list[int] = []
+        room, budget = MAX_REQUEST_BYTES, ResponseBudget()
+        turn_ends = 0.0
+        for position, (line, item) in enumerate(wanted):
+            if time.perf_counter() > turn_ends:
+                await asyncio.sleep(0)
+                turn_ends = time.perf_counter() + TURN_S
+            if position % CHUNK_SIZE == 0:
+                ids = _ids(CHUNK_SIZE)
+            task_id = ids[position % CHUNK_SIZE] if key is None else self._id_of(f"{key}\n{position}")
+            try:
+                if isinstance(item, InvalidInput):
+                    raise item
+                create = item if isinstance(item, TaskCreate) else item()
+                spec = await self._with_document(create) or self._spec(create)
+                submits.append(self._command(task_id, spec, create, key))
+            except AriaClusterError as error:
+                if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
+                    reason = message("request.many_problems", problem=problem_of(error).detail)
+                    raise PayloadTooLarge(reason, field=field) from None
+                results.append(BatchItem(problem=problem_of(error), line=line))
+                continue
+            room -= spec_size(spec)
+            if room < 0:
+                raise _too_large(field)
+            places.append(position)
+            results.append(BatchItem(id=task_id, line=line))
+        refused = 0
+        outcomes = await self._replica.propose_many(await self._permitted(submits, by_owner), at_once=MAX_IN_FLIGHT)
+        for place, outcome in zip(places, outcomes, strict=True):
+            if isinstance(outcome, Refusal):
+                results[place] = BatchItem(problem=problem_of(_refused(outcome)), line=wanted[place][0])
+                refused += 1
+        accepted = len(submits) - refused
+        return BatchResult(accepted=accepted, refused=len(wanted) - accepted, results=results)
+
+    async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
+        return await self._owner_links.permit(submits) if by_owner and self._owner_links else submits
+
+    def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
+        return Submit(
+            task_id,
+            spec,
+            paused=create.paused,
+            reject_duplicate=not create.force,
+            request_hash=0 if key is None else _request_hash(create, key),
+            resolve_delivery=True,
+        )
+
+    def request_of(self, task: Task) -> TaskSpec:
+        """Return what was submitted, with its passwords. Not for responses."""
+        return self._secrets.decrypt(task.spec)
+
+    async def relink(self, task: Task, request: RelinkRequest) -> None:
+        """Give a task another link to the same file. Without new headers it keeps those that the link's server may get."""
+        urls, headers = task_validation.validate_links(urls_of(request), request.headers, task.spec)
+        # The links may come from `request_of`, so only those that the task doesn't have count as entered.
+        known = self.request_of(task).urls
+        entered = TaskSpec(urls=tuple(url for url in urls if url not in known), headers=headers or ())
+
+        def command() -> Relink:
+            current = self._replica.table.tasks.get(task.id, task)
+            spec = credentials.with_links(self.request_of(current), urls)
+            spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
+            stored = self._encrypt(spec, current, entered)
+            task_validation.validate_size(stored)
+            return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec))
+
+        await self._replica.change_current(command)
+
+    async def _with_document(self, create: TaskCreate) -> TaskSpec | None:
+        """Store an uploaded document on a majority of the nodes. Return None if there is none."""
+        given = {"torrent": create.torrent, "metalink": create.metalink}
+        uploads = {kind: text for kind, text in given.items() if text is not None}
+        if not uploads:
+            return None
+        if len(uploads) + (create.url is not None) + (create.urls is not None) > 1:
+            raise InvalidInput("input.one_source", field=next(iter(uploads)))
+        if create.out is not None or "out" in create.options:
+            raise InvalidInput("input.own_names", field="out")
+        # Validate everything else before the document is sent to other nodes.
+        spec = self._spec(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
+        [(kind, text)] = uploads.items()
+        await self._catch_up()
+        document = await self._documents.add(kind, text, spec.options)
+        return msgspec.structs.replace(spec, urls=(document.link,), document=document)
+
+    def _spec(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
+        """Validate a request and encrypt its secrets."""
+        options: dict[str, Any] = {name: getattr(create, name) for name in OPTIONS}
+        options["not_before"] = _to_ms(create.not_before)
+        now = self._clock.now() if self._replica.knows_time.is_set() else 0
+        spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
+        return self._encrypt(spec, repeats)
+
+    def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = NOTHING) -> TaskSpec:
+        """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
+        from `source`. `entered`: the part of it that the request contains."""
+        if source is not None:
+            credentials.check_inherited(spec, self.request_of(source), entered)
+        return self._secrets.encrypt(spec)
+
+    def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
+        old = self._secrets.decrypt(task.spec)
+        options: dict[str, Any] = {name: getattr(old, name) for name in OPTIONS}
+        options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
+        for name in OPTIONS:
+            if (value := getattr(patch, name)) is not UNSET:
+                options[name] = _merged(options[name], value) if isinstance(value, dict) else value
+        if patch.not_before is not UNSET:
+            options["not_before"] = _to_ms(patch.not_before)
+        spec = task_validation.validate_task(
+            urls=[PLACEHOLDER] if old.document else [COPY_PLACEHOLDER] if old.copy_of else old.urls,
+            now=self._clock.now(),
+            **options,
+        )
+        if old.document is not None and spec.out is not None:
+            raise InvalidInput("input.own_names", field="out")
+        if old.copy_of is not None and any(getattr(spec, name) != getattr(old, name) for name in FIXED_IN_COPIES):
+            raise Conflict("file_error.copy_fixed")
+        if spec.deliver_to != old.deliver_to:
+            check_target(spec.deliver_to, self._replica.table.members.values())
+        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, copy_of=old.copy_of)
+        entered = TaskSpec(
+            urls=(),
+            headers=() if patch.headers is UNSET else spec.headers,
+            options={key: value for key, value in spec.options.items() if key in (patch.options or ())},
+        )
+        return msgspec.structs.replace(self._encrypt(spec, task, entered), urls=task.spec.urls)
+
+    async def _size_of(self, new: TaskSpec, old: TaskSpec) -> int | None:
+        """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""
+        if aria2_options.same_selection(new.options, old.options):
+            return None
+        if new.document is not None:
+            return await self._documents.size_of(new.document, new.options)
+        return 0 if any(map(task_validation.is_document, new.urls)) else None
+
+    async def _catch_up(self) -> None:
+        """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during
+        an import not even the log has all settings and members."""
+        if self._replica.stale:
+            await self._replica.sync_for_write()
+
+    def _id_of(self, key: str) -> str:
+        """Derive the task id from an Idempotency-Key, so that keys needn't be stored. The key may have been used in a cluster
+        that was merged into this one."""
+        table, membership = self._replica.table, self._local_node.membership
+        clusters = (membership.cluster_id if membership else "", *table.merged_clusters)
+        ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
+        return next((known for known in ids if known in table.tasks or known in table.removed_ids), ids[0])
+
+
+def check_expanded(sizes: Iterable[int], field: str) -> None:
+    """Raise `PayloadTooLarge` if a request says too much about too many tasks. `sizes`: the bytes that apply to each task."""
+    if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
+        raise _too_large(field)
+
+
+def _too_large(field: str) -> PayloadTooLarge:
+    return PayloadTooLarge(message("request.large_tasks", size=format_size(MAX_REQUEST_BYTES)), field=field)
+
+
+def _within_budget(result: BatchResult) -> BatchResult:
+    """Leave out the explanations that don't fit into the response. The tasks are added, so each keeps its id or error code."""
+    budget = ResponseBudget(reserved=len(result.results) * SHORT_ITEM_BYTES)
+
+    def shorten(item: BatchItem) -> BatchItem:
+        problem = item.problem and msgspec.structs.replace(
+            item.problem, detail=item.problem.title, detail_code=None, field=None
+        )
+        return BatchItem(id=item.id, problem=problem, line=item.line)
+
+    results = [item if budget.admit(item) else shorten(item) for item in result.results]
+    return msgspec.structs.replace(result, results=results)
+
+
+def _request_hash(create: TaskCreate, key: str) -> int:
+    """Return a hash of the request. It includes the key, which isn't stored, so that it doesn't help to guess passwords."""
+    request = msgspec.json.encode((key, create), order="deterministic")
+    return int.from_bytes(hashlib.blake2b(request, digest_size=7).digest())
+
+
+def _to_ms(when: datetime | None) -> int:
+    """Return a time in ms since the epoch; 0 if there is none."""
+    return 0 if when is None else max(0, round(when.timestamp() * 1000))
+
+
+def _ids(count: int) -> list[str]:
+    """Return new task ids. One call for many is much faster."""
+    digits = token_hex(8 * count)
+    return [digits[start : start + 16] for start in range(0, len(digits), 16)]
+
+
+def urls_of(request: TaskCreate | RelinkRequest) -> list[str]:
+    """Return the links of one file from `url` or `urls`."""
+    if request.urls is not None and request.url is None:
+        return request.urls
+    if request.url is not None and request.urls is None:
+        return [request.url]
+    raise InvalidInput("input.url_or_urls", field="url")
+
+
+def _merged(old: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge like RFC 7396: null removes a field."""
+    merged = {**old, **patch}
+    return {name: value for name, value in merged.items() if value is not None}
+
+
+def _refused(refusal: Refusal) -> AriaClusterError:
+    """Convert the refusal of a new task to an error."""
+    error = by_code(refusal.code)
+    if error is TaskExists:
+        return Conflict("request.key_used")
+    if error is TaskRemoved:
+        return Conflict("request.key_removed")
+    if refusal.task:
+        return error(message("refused.duplicate_force", reason=refusal.detail), task=refusal.task)
+    return error(refusal.detail, field=refusal.field or None)
+
+
+OPTIONS = TaskPatch.__struct_fields__
+"""Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""

@@ -1,0 +1,258 @@
+"""Uploaded torrent and Metalink documents.
+
+A document is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
+table refers to, so that any node can run the task, and deletes those that have been unused for a while.
+"""
+
+import asyncio
+import base64
+import binascii
+from collections.abc import Iterable, Mapping
+
+import structlog
+
+from ariacluster.domain import aria2_options
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
+from ariacluster.domain.metalink import read_metalink
+from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, digest_of
+from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.messages import message
+from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.storage.uploaded_documents import DocumentStore
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, holding_thread_slot
+from ariacluster_node.system.credentials import redact_tracker, redact_url
+
+log = structlog.get_logger()
+
+REPLICATION_TIMEOUT_S = 8.0
+"""Seconds until a submission fails because no majority has stored its document."""
+
+CHECK_INTERVAL_S = 30.0
+"""Seconds between checks of the whole table for missing and unused documents."""
+
+READY_INTERVAL_S = 1.0
+"""Seconds between checks until this node's table is up to date."""
+
+KEEP_UNUSED_S = 3_600.0
+"""Seconds to keep an unused document: its task may still be being submitted, or be missing from this node's table."""
+
+CHUNK_SIZE = 5_000
+"""Rows checked before the event loop continues with other work: about 1 ms."""
+
+
+class Documents:
+    """The documents on this node and their replication to the others."""
+
+    def __init__(self, replica: Replica, store: DocumentStore, peers: PeerClient, clock: Clock) -> None:
+        self._replica = replica
+        self._store = store
+        self._peers = peers
+        self._clock = clock
+        self._local: set[str] | None = None
+        self._unneeded_since: dict[str, float] = {}
+        self._wake = WakeEvent()
+        replica.watch(self._on_applied)
+
+    # -- upload --------------------------------------------------------------------------------------------------
+
+    async def add(self, kind: str, text: str, options: Mapping[str, str]) -> Document:
+        """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
+        name of the field or option, `NoQuorum` if no majority stores it."""
+        async with holding_thread_slot():  # once, or each waiting request would keep its decompressed document
+            data = await finish_in_thread(_decode, kind, text)
+            document = await finish_in_thread(_read, kind, data, options)
+            await self._store_local(document.digest, data)
+        await self._replicate(document.digest, data)
+        return document
+
+    async def size_of(self, document: Document, options: Mapping[str, str]) -> int:
+        """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
+        option, `Unavailable` if the document can't be fetched now."""
+        async with holding_thread_slot():  # first, or each waiting request would have the document in memory
+            data = await self._data_of(document)
+            return (await finish_in_thread(_read, document.kind, data, options)).size
+
+    async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
+        """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
+        try:
+            data = await self._data_of(document)
+        except Unavailable:
+            raise NotFound("failure.no_document") from None
+        return await asyncio.to_thread(file_of, document.kind, data, options)
+
+    async def read_torrent(self, document: Document) -> Torrent:
+        """Parse an uploaded torrent. Raises `Unavailable` if it can't be fetched now."""
+        async with holding_thread_slot():
+            return await finish_in_thread(read_torrent, await self._data_of(document))
+
+    async def _data_of(self, document: Document) -> bytes:
+        await self.ensure_local(document.digest)
+        try:
+            return await self.read(document.digest)
+        except NotFound as error:  # it was damaged on disk, and is being fetched again
+            raise Unavailable(message("document.try_again", error=error.message)) from None
+
+    async def _store_local(self, digest: str, data: bytes) -> None:
+        await self._store.put(digest, data)
+        (await self._known()).add(digest)
+        self._unneeded_since[digest] = self._clock.monotonic()
+
+    async def _replicate(self, digest: str, data: bytes) -> None:
+        status, me = self._replica.consensus.status(), self._replica.node_id
+        api_addresses = {
+            member.id: member.api_address
+            for member in self._replica.table.members.values()
+            if member.id in status.voters
+        }
+        missing = len(status.voters) // 2 + 1 - (me in status.voters)
+        if missing <= 0:
+            return
+        async with asyncio.TaskGroup() as group:
+            pending = {
+                group.create_task(self._send_to(api_address, digest, data))
+                for node, api_address in api_addresses.items()
+                if node != me
+            }
+            deadline = self._clock.monotonic() + REPLICATION_TIMEOUT_S
+            while missing > 0 and pending and (time_left := deadline - self._clock.monotonic()) > 0:
+                done, pending = await asyncio.wait(pending, timeout=time_left, return_when=asyncio.FIRST_COMPLETED)
+                missing -= sum(push.result() for push in done)
+            for push in pending:
+                push.cancel()
+        if missing > 0:
+            raise NoQuorum("document.no_majority")
+
+    async def _send_to(self, api_address: str, digest: str, data: bytes) -> bool:
+        try:
+            await self._peers.send_document(api_address, digest, data)
+        except AriaClusterError as error:
+            log.info("document rejected", node=api_address, reason=error.detail)
+            return False
+        return True
+
+    # -- other nodes ----------------------------------------------------------------------------------------------
+
+    async def accept(self, digest: str, data: bytes) -> None:
+        """Store a document sent by another node."""
+        await self._store_local(digest, data)
+
+    async def read(self, digest: str) -> bytes:
+        """Return a document, also for other nodes. Raises `NotFound` if this node doesn't have it."""
+        data = await self._store.get(digest)
+        if data is None:
+            (await self._known()).discard(digest)  # it may have been damaged on disk
+            self._wake()
+            raise NotFound("document.missing")
+        return data
+
+    async def ensure_local(self, digest: str) -> None:
+        """Fetch the document if it is missing here. Raises `Unavailable` if no other node can send it now."""
+        if digest in await self._known() or await self._fetch(digest):
+            return
+        raise Unavailable("document.unavailable")
+
+    # -- the loop -----------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        self._wake()
+        while True:
+            is_ready = self._replica.ready and self._replica.import_done
+            await self._wake.wait(CHECK_INTERVAL_S if is_ready else READY_INTERVAL_S)
+            try:
+                if self._replica.ready and self._replica.import_done:
+                    await self._round()
+            except AriaClusterError as error:
+                log.warning("document check postponed", reason=error.detail)
+
+    async def _round(self) -> None:
+        needed = await self._needed()
+        known = await self._known()
+        for digest in sorted(needed - known):
+            await self._fetch(digest)
+        now = self._clock.monotonic()
+        for digest in list(known):
+            if digest in needed:
+                self._unneeded_since.pop(digest, None)
+            elif now - self._unneeded_since.setdefault(digest, now) > KEEP_UNUSED_S:
+                await self._store.remove(digest)
+                known.discard(digest)
+                del self._unneeded_since[digest]
+
+    async def _needed(self) -> set[str]:
+        """Return the digests that tasks refer to. Tasks that arrive meanwhile wake the loop again."""
+        needed: set[str] = set()
+        for number, task_id in enumerate(list(self._replica.table.order.values()), 1):
+            task = self._replica.table.tasks.get(task_id)
+            if task is not None and task.spec.document is not None:
+                needed.add(task.spec.document.digest)
+            if number % CHUNK_SIZE == 0:
+                await asyncio.sleep(0)
+        return needed
+
+    async def _fetch(self, digest: str) -> bool:
+        me = self._replica.node_id
+        for member in list(self._replica.table.members.values()):
+            if member.id == me:
+                continue
+            try:
+                await self._store_local(digest, await self._peers.fetch_document(member.api_address, digest))
+            except AriaClusterError:
+                continue
+            log.info("document fetched", node=member.name, digest=digest)
+            return True
+        return False
+
+    async def _known(self) -> set[str]:
+        if self._local is None:
+            self._local = await self._store.list_digests()
+        return self._local
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None or any(self._is_missing(change.after) for change in applied.changes):
+            self._wake()
+
+    def _is_missing(self, row: Task | None) -> bool:
+        document = row.spec.document if row else None
+        return document is not None and self._local is not None and document.digest not in self._local
+
+
+def _decode(kind: str, text: str) -> bytes:
+    if len(text) > MAX_TEXT:
+        raise PayloadTooLarge(message("document.too_large", most=MAX_DOCUMENT), field=kind)
+    try:
+        data = base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError):
+        raise InvalidInput("document.base64", field=kind) from None
+    return decompress(kind, data)
+
+
+def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
+    if kind == "torrent":
+        torrent = read_torrent(data)
+        name, info_hash = torrent.name, torrent.info_hash
+        lengths = [0 if file.padding else file.length for file in torrent.files]
+        links = [*torrent.web_seeds]
+        has_passkey = any(redact_tracker(url) != url for tier in torrent.trackers for url in tier)
+    else:
+        files = read_metalink(data).files
+        name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
+        links, has_passkey = [url for file in files for url in file.urls], False
+    size = aria2_options.selected_size(lengths, options)
+    return Document(
+        kind=kind,
+        digest=digest_of(data),
+        name=name[:MAX_NAME_CHARS],
+        size=min(size, 2**62),
+        info_hash=info_hash,
+        has_secrets=has_passkey or any(redact_url(url) != url for url in links),
+    )
+
+
+def _display_name(names: Iterable[str]) -> str:
+    first, *others = names
+    return f"{first} and {len(others):,} more" if others else first

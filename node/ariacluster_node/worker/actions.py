@@ -1,0 +1,394 @@
+"""Carry out the actions of a plan, in batches."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+import structlog
+
+from ariacluster.domain import error_pages
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable, UnknownOutcome
+from ariacluster.domain.origin_servers import origins_of
+from ariacluster.domain.task import FailureKind, Task, TaskState
+from ariacluster.domain.task_validation import is_document, is_one_file
+from ariacluster.messages import message, to_text
+from ariacluster.units import format_size
+from ariacluster_node.state import retry
+from ariacluster_node.state.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
+from ariacluster_node.state.task_errors import MAX_PAUSE_S, TaskErrors, attempt_failed
+from ariacluster_node.storage.interface import DownloadStorage, OpenRequest, StagingFolder
+from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, PreparedTask, StagingIndex
+from ariacluster_node.worker.completion import Completion
+from ariacluster_node.worker.handoff import HandoffTarget
+from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, expired, file_changed, is_up_to_date
+from ariacluster_node.worker.reconcile import (
+    Action,
+    AddDownload,
+    DeleteFiles,
+    DeleteStaging,
+    PublishFiles,
+    RemoveDownload,
+    ReportCompleted,
+    ReportFailed,
+    ReportStarted,
+    ReportTransferred,
+    StartTransfer,
+    StopTransfer,
+    batch_by_kind,
+    task_of,
+)
+from ariacluster_node.worker.reports import (
+    Outcome,
+    cause_of,
+    copy_failed,
+    download_failed,
+    file_info_command,
+    filled_disk,
+    got_web_page,
+    outcome_of,
+)
+
+log = structlog.get_logger()
+
+AMBIGUOUS_ERRORS = frozenset({1, 2, 6, 8, retry.UNKNOWN_HOST, retry.NO_CONNECTION})
+"""aria2's error codes that have several possible causes: the server or the network is down, the server rejects this one
+file, or it returns a page in its place."""
+
+
+class ActionRunner:
+    """Carries out the actions of the worker's plan. Remembers only which downloads were resumed, and which batches
+    have failed."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        aria2: Aria2State,
+        folders: DownloadStorage,
+        staging: StagingIndex,
+        *,
+        health: HealthMonitor,
+        checks: BackgroundChecks,
+        handoffs: HandoffTarget,
+        errors: TaskErrors,
+    ) -> None:
+        self._errors = errors
+        self._replica = replica
+        self._aria2 = aria2
+        self._folders = folders
+        self._staging = staging
+        self._health = health
+        self._checks = checks
+        self._handoffs = handoffs
+        self._resumed: dict[str, str | None] = {}
+        """The name of the partial file by task; None for torrents and Metalinks."""
+        self._suspects: dict[str, float] = {}
+        """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
+        handoffs.on_error = lambda task_id, error: errors.record(task_id, StartTransfer.__name__, error)
+        self._completion = Completion(replica, aria2, folders, staging, health=health, checks=checks)
+        self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
+            AddDownload: self._add_downloads,
+            RemoveDownload: self._remove_downloads,
+            StartTransfer: self._start_transfers,
+            StopTransfer: self._stop_transfers,
+            ReportTransferred: self._report_transferred,
+            ReportStarted: self._report_started,
+            PublishFiles: self._completion.publish,
+            ReportCompleted: self._completion.report,
+            ReportFailed: self._report_failed,
+            DeleteStaging: self._delete_staging,
+            DeleteFiles: self._delete_files,
+        }
+
+    def keep_only(self, wanted: Iterable[str]) -> None:
+        """Forget all tasks except these."""
+        kept = set(wanted)
+        self._resumed = {task_id: name for task_id, name in self._resumed.items() if task_id in kept}
+        self._completion.forget_deleted()
+
+    async def carry_out(self, plan: Sequence[Action]) -> tuple[list[Command], AriaClusterError | None]:
+        """Carry out the actions in batches. Return the commands for the table, and the first error that concerns the node
+        or the cluster. An error ends only the actions of its own task."""
+        now = asyncio.get_running_loop().time()
+        self._suspects = {task_id: until for task_id, until in self._suspects.items() if until > now}
+        async with asyncio.TaskGroup() as group:
+            runs = [group.create_task(self._run_chains(batch)) for batch in batch_by_kind(plan, alone=self._suspects)]
+        outcomes = [outcome for run in runs for outcome in run.result()]
+        commands = [command for outcome in outcomes if isinstance(outcome, list) for command in outcome]
+        return commands, next((outcome for outcome in outcomes if isinstance(outcome, AriaClusterError)), None)
+
+    async def _run_chains(self, chains: Sequence[Sequence[Action]]) -> list[Outcome]:
+        """Carry out chains of actions, all with the same sequence of kinds, step by step."""
+        results: list[Outcome] = []
+        while chains := [chain for chain in chains if chain and not self._is_paused(chain[0])]:
+            outcomes = await self._run_step([chain[0] for chain in chains])
+            results += outcomes
+            chains = [chain[1:] for chain, outcome in zip(chains, outcomes, strict=False) if isinstance(outcome, list)]
+        return results
+
+    def _is_paused(self, action: Action) -> bool:
+        return self._errors.is_paused(task_of(action), type(action).__name__)
+
+    async def _run_step(self, step: Sequence[Action]) -> list[Outcome]:
+        """Return the outcomes of actions of one kind; none after an unexpected error."""
+        kind, task_ids = type(step[0]), [task_of(action) for action in step]
+        try:
+            outcomes = await self._handlers[kind](step)
+        except (Unavailable, UnknownOutcome) as error:
+            return [error for _ in step]
+        except Exception as error:
+            # Some of the work may be done, so the next plan decides what to repeat.
+            self._staging.invalidate()
+            self._suspects.update(dict.fromkeys(task_ids, asyncio.get_running_loop().time() + 2 * MAX_PAUSE_S))
+            if len(step) == 1:
+                self._errors.record(task_ids[0], kind.__name__, error)
+            else:
+                log.exception("batch failed", work=kind.__name__, tasks=len(step))
+            return []
+        for task_id, outcome in zip(task_ids, outcomes, strict=True):
+            if isinstance(outcome, AriaClusterError) and self._is_of_task(outcome, kind):
+                self._errors.record(task_id, kind.__name__, outcome)
+        return outcomes
+
+    def _is_of_task(self, error: AriaClusterError, kind: type) -> bool:
+        """Return whether the task has caused the error. Work that waits for aria2, the disk or a leader is not paused."""
+        if kind is DeleteFiles:
+            return self._health.writable
+        return not isinstance(error, Unavailable | UnknownOutcome)
+
+    # -- start --------------------------------------------------------------------------------------------------
+
+    async def _add_downloads(self, actions: Sequence[AddDownload]) -> list[Outcome]:
+        """Start the tasks in one batch. Those with a document run separately, as they may have to fetch it from another
+        node."""
+        plain = [action for action in actions if action.task.spec.document is None]
+        parts = [plain, *([action] for action in actions if action.task.spec.document is not None)]
+        async with asyncio.TaskGroup() as group:
+            jobs = [group.create_task(self._add_batch(part)) for part in parts if part]
+        outcomes = {task_id: outcome for work in jobs for task_id, outcome in work.result().items()}
+        return [outcomes[action.task.id] for action in actions]
+
+    async def _add_batch(self, actions: Sequence[AddDownload]) -> dict[str, Outcome]:
+        outcomes: dict[str, Outcome] = {}
+        started: list[tuple[Task, bool]] = []
+        for task, discard_existing in actions:
+            outcomes[task.id] = []
+            resumes = not discard_existing and task.id in self._staging.entries and bool(task.size or task.validator)
+            if task.source:
+                may_copy, outcomes[task.id] = self._confirm_source(task)
+                if not may_copy:
+                    continue
+            elif resumes:
+                answer = self._checks.result(CheckKind.START, task)
+                if answer is None:
+                    continue
+                if expired(task, answer.probe):
+                    outcomes[task.id] = [got_web_page(task)]
+                    continue
+                if (probe := answer.probe) and file_changed(task, probe):
+                    log.warning("file changed at origin", task=task.id, size=probe.size, validator=probe.validator)
+                    discard_existing, outcomes[task.id] = True, [file_info_command(task, probe.size, probe.validator)]
+            started.append((task, discard_existing))
+        for (task, _), outcome in zip(started, await self._start_downloads(started), strict=True):
+            commands = outcomes[task.id]
+            assert isinstance(commands, list)
+            if not isinstance(outcome, AriaClusterError):
+                outcomes[task.id] = commands + outcome
+            elif not isinstance(outcome, Unavailable) or not commands:
+                outcomes[task.id] = outcome
+            # Otherwise keep the commands: the deleted data must be reported, or it would be deleted again.
+        return outcomes
+
+    def _confirm_source(self, task: Task) -> tuple[bool, list[Command]]:
+        """Return whether the task may copy the files of its source now, and what to report about that."""
+        if task.spec.copy_of is not None:
+            return True, []
+        if (answer := self._checks.result(CheckKind.SOURCE, task)) is None:
+            return False, []
+        if (probe := answer.probe) and is_up_to_date(self._replica.table.tasks.get(task.source), probe):
+            return True, [file_info_command(task, probe.size, probe.validator)]
+        return False, [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
+
+    async def _start_downloads(self, jobs: Sequence[tuple[Task, bool]]) -> list[Outcome]:
+        """Start tasks; the flag of each tells whether to delete its partial files first. Tasks that were reassigned
+        meanwhile are left alone, as another node may be reading their files."""
+        outcomes: dict[str, Outcome] = {}
+        mine = [(task, discard_existing) for task, discard_existing in jobs if self._replica.is_assigned_here(task)]
+        resumes = {
+            task.id for task, discard_existing in mine if not discard_existing and task.id in self._staging.entries
+        }
+        ready: list[PreparedTask] = []
+        folders = (
+            await self._folders.open_all([OpenRequest(task.id, discard_existing) for task, discard_existing in mine])
+            if mine
+            else []
+        )
+        refused = any(isinstance(folder, Unavailable) for folder in folders)
+        faulty = refused and not await self._health.check_folder()
+        for (task, _), folder in zip(mine, folders, strict=True):
+            if isinstance(folder, Unavailable):
+                outcomes[task.id] = folder if faulty else [attempt_failed(task, IO_ERROR, folder.message)]
+                continue
+            self._staging.entries[task.id] = StagingFolder(None)
+            self._resumed.pop(task.id, None)
+            try:
+                if task.id in resumes:
+                    self._resumed[task.id] = await self._current_file_name(task)
+            except AriaClusterError as error:
+                outcomes[task.id] = error
+                continue
+            ready.append(PreparedTask(task, folder, self._resumed.get(task.id)))
+        ready = [begin for begin in ready if self._replica.is_assigned_here(begin.task)]
+        errors = await self._aria2.add_all(ready) if ready else []
+        for (task, *_), refusal in zip(ready, errors, strict=True):
+            if isinstance(refusal, InvalidInput):
+                outcomes[task.id] = [attempt_failed(task, BAD_OPTION, refusal.message)]
+            elif isinstance(refusal, NotFound):  # waits like a task whose server is unreachable
+                outcomes[task.id] = [attempt_failed(task, 1, refusal.message, kind=FailureKind.UNREACHABLE)]
+            elif refusal is not None:
+                outcomes[task.id] = refusal
+            else:
+                log_added = log.info if task.id in resumes else log.debug
+                log_added("download added", task=task.id, attempt=task.attempt, resume=task.id in resumes)
+        return [outcomes.get(task.id, []) for task, _ in jobs]
+
+    async def _current_file_name(self, task: Task) -> str | None:
+        """Return the name of the partial file. With a new link or name, aria2 would start a second file."""
+        if not is_one_file(task.spec):
+            return None
+        return await self._folders.current_file_name(task.id)
+
+    async def _remove_downloads(self, actions: Sequence[RemoveDownload]) -> list[Outcome]:
+        running = [self._aria2.runs(action.gid) for action in actions]
+        errors = await self._aria2.remove_all([action.gid for action in actions])
+        for action, ran, error in zip(actions, running, errors, strict=True):
+            if ran and error is None:
+                log.info("download stopped", task=action.gid, reason=self._stop_reason(action.gid))
+        return [error or [] for error in errors]
+
+    def _stop_reason(self, task_id: str) -> str:
+        row = self._replica.table.tasks.get(task_id)
+        if row is None:
+            return "task removed"
+        if row.assigned_to is None:
+            return f"task {row.state}"
+        if row.assigned_to != self._replica.node_id:
+            return "assigned to another node"
+        return "held back" if self._health.writable else "folder not writable"
+
+    async def _report_started(self, actions: Sequence[ReportStarted]) -> list[Outcome]:
+        withdrawn = self._withdraw_too_large(actions)
+        return [withdrawn.get(action.task.id) or await outcome_of(self._start_commands(action)) for action in actions]
+
+    async def _start_commands(self, action: ReportStarted) -> list[Command]:
+        task, size = action
+        is_new = task.state is TaskState.QUEUED and not task.source
+        differs = (
+            is_new and bool(size and task.size and size != task.size) and not any(map(is_document, task.spec.urls))
+        )
+        if differs and self._resumed.get(task.id):
+            log.warning("file changed at origin", task=task.id, size=size, begun_with=task.size)
+            await self._aria2.remove(task.id)
+            [outcome] = await self._start_downloads([(task, True)])
+            if isinstance(outcome, AriaClusterError):
+                raise outcome
+            return [file_info_command(task, size), *outcome]
+        if differs and error_pages.may_be_page(task, size):
+            size = task.size  # `_reject_pages` compares with it
+        if task.spec.document is not None:
+            size = max(size, task.size)  # aria2 counts only the started files of a Metalink
+        return [Start(task.id, task.attempt, size)]
+
+    def _withdraw_too_large(self, actions: Sequence[ReportStarted]) -> dict[str, list[Command]]:
+        """Give new tasks back whose files don't fit beside those of the others. The leader did not know their sizes."""
+        new = [(task, size) for task, size in actions if size and not task.size and task.id not in self._resumed]
+        if not new or not self._health.free:
+            return {}
+        table, me = self._replica.table, self._replica.node_id
+        written = sum(
+            self._aria2.downloads[task.id].completed
+            for task in table.assigned_to(me)
+            if task.id in self._aria2.downloads
+        )
+        free = max(0, self._health.free + written - table.expected_bytes(me))
+        withdrawn: dict[str, list[Command]] = {}
+        for task, size in new:
+            if size <= free - table.settings.min_free:
+                free -= size
+                continue
+            reason = message("released.large", size=format_size(size), node=table.name_of(me), free=format_size(free))
+            withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
+        return withdrawn
+
+    def validator_commands(self, rows: Iterable[Task]) -> list[Command]:
+        """Record which version of its file each download began with, so that it is never resumed with another one."""
+        return [
+            file_info_command(task, 0, download.validator)
+            for task in rows
+            if (download := self._aria2.downloads.get(task.id))
+            and download.status in ("active", "error")
+            and task.size in (0, download.total)  # or the response may be an error page
+            and download.validator not in ("", task.validator)
+            and self._aria2.attempts.get(task.id) == task.attempt
+            and not (task.validator and task.id in self._resumed)
+        ]
+
+    # -- hand-off -------------------------------------------------------------------------------------------------
+
+    async def _start_transfers(self, actions: Sequence[StartTransfer]) -> list[Outcome]:
+        return [self._start_transfer(action.task) for action in actions]
+
+    def _start_transfer(self, task: Task) -> list[Command]:
+        if task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
+            answer = self._checks.result(CheckKind.FAULT, task)
+            if answer is None:
+                return []
+            if answer.away:  # a transfer would be useless
+                return [attempt_failed(task, 1, retry.REFUSED.message, kind=FailureKind.UNREACHABLE)]
+        if self._replica.is_assigned_here(task):
+            self._handoffs.begin(task)
+            self._staging.entries[task.id] = StagingFolder(None)
+        return []
+
+    async def _stop_transfers(self, actions: Sequence[StopTransfer]) -> list[Outcome]:
+        for action in actions:
+            await self._handoffs.drop(action.task_id)
+        return [[] for _ in actions]
+
+    async def _report_transferred(self, actions: Sequence[ReportTransferred]) -> list[Outcome]:
+        return [[HandoffDone(action.task.id, action.task.attempt)] for action in actions]
+
+    # -- failures and clean-up ----------------------------------------------------------------------------------
+
+    async def _report_failed(self, actions: Sequence[ReportFailed]) -> list[Outcome]:
+        return [self._failure_commands(action) for action in actions]
+
+    def _failure_commands(self, action: ReportFailed) -> list[Command]:
+        task, download = action
+        if task.source:
+            return [copy_failed(task, download)]
+        if download.error_code == DISK_FULL and not (task.size or download.total):
+            return [filled_disk(task, download.completed)]
+        away = None
+        unreachable = cause_of(download).kind is FailureKind.UNREACHABLE and len(origins_of(task.spec)) <= 1
+        if download.error_code in AMBIGUOUS_ERRORS and not unreachable:
+            answer = self._checks.result(CheckKind.FAULT, task)
+            if answer is None:
+                return []
+            if expired(task, answer.probe):
+                return [got_web_page(task, fetched=download.completed)]
+            away = answer.away
+        log.warning("attempt failed", task=task.id, code=download.error_code, aria2=to_text(download.error_message))
+        return [download_failed(task, download, away=away)]
+
+    async def _delete_staging(self, actions: Sequence[DeleteStaging]) -> list[Outcome]:
+        errors = await self._folders.discard_all([action.task_id for action in actions])
+        for action, error in zip(actions, errors, strict=True):
+            if error is None:
+                self._staging.entries.pop(action.task_id, None)
+        return [error or [] for error in errors]
+
+    async def _delete_files(self, actions: Sequence[DeleteFiles]) -> list[Outcome]:
+        errors = await self._folders.delete_files([action.task_id for action in actions])
+        return [error or [FilesDeleted(action.task_id)] for action, error in zip(actions, errors, strict=True)]

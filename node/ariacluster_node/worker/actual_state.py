@@ -1,0 +1,336 @@
+"""The actual state of this node: aria2, staging folders and disk."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, TaskGuard, Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import Task
+from ariacluster_node.aria2.crashes import AttemptRef, CrashingTask, CrashTracker
+from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
+from ariacluster_node.files import copy_placement
+from ariacluster_node.state import retry
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.storage.interface import DownloadStorage, StagingFolder
+from ariacluster_node.system.machine import Machine
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.health import NodeHealth
+from ariacluster_node.worker.reconcile import corrected_order
+
+log = structlog.get_logger()
+
+
+class PreparedTask(NamedTuple):
+    """A task, its staging folder, and the name of its partial file."""
+
+    task: Task
+    folder: Path
+    out: str | None = None
+
+
+class Aria2State:
+    """This node's aria2. The plan uses `downloads` and `attempts` (the attempt that each download was added for).
+
+    `clock` returns monotonic seconds.
+    """
+
+    def __init__(
+        self,
+        downloader: Downloader,
+        clock: Callable[[], float],
+        secrets: CredentialStore,
+        documents: Documents,
+        local_servers: Callable[[Task], tuple[str, ...]],
+    ) -> None:
+        self.downloads: dict[str, Download] = {}
+        self.attempts: dict[str, int] = {}
+        self.down = False
+        """Whether the last poll failed."""
+        self._downloader = downloader
+        self._seen: dict[str, Download] = {}
+        self._crash_tracker = CrashTracker()
+        self._crash_count = downloader.crash_count
+        self._limits: Aria2Limits | None = None
+        self._addresses: dict[str, str] = {}
+        """This machine's address when each active download was first seen."""
+        self._clock = clock
+        self._secrets = secrets
+        self._documents = documents
+        self._local_servers = local_servers
+
+    @property
+    def crashing(self) -> list[CrashingTask]:
+        """Downloads that crash aria2."""
+        return self._crash_tracker.crashing
+
+    def writes(self, task_id: str) -> bool:
+        """Return whether aria2 has, or may have, a download of the task. False means that it has released the files."""
+        return task_id in self.attempts or task_id in self.downloads
+
+    def runs(self, task_id: str) -> bool:
+        """Return whether aria2 reported the download as running, waiting or paused."""
+        download = self.downloads.get(task_id)
+        return download is not None and download.status in ("active", "waiting", "paused")
+
+    async def poll(self) -> str:
+        """Update `downloads` and detect crashes. Return the reason if aria2 doesn't answer, else an empty string."""
+        crash_count, fault = self._downloader.crash_count, ""
+        try:
+            downloads = await self._downloader.poll()
+        except Unavailable as error:
+            downloads, fault = {}, error.message
+        if crash_count != self._crash_count:
+            self._crash_count = crash_count
+            self._crash_tracker.crashed(self._running(), self._clock())
+            self.attempts = {}
+        self.downloads, self.down = downloads, bool(fault)
+        if not fault:
+            self._seen = downloads
+            self.attempts = {gid: attempt for gid, attempt in self.attempts.items() if gid in downloads}
+        return fault
+
+    def _running(self) -> list[AttemptRef]:
+        """Return the attempts that may have been running: active when last seen, added since, or next in the queue."""
+        started, waiting = [], []
+        for gid, attempt in self.attempts.items():
+            seen = self._seen.get(gid)
+            if seen is None or seen.status == "active":
+                started.append(AttemptRef(gid, attempt))
+            elif seen.status == "waiting":
+                waiting.append(AttemptRef(gid, attempt))
+        # The content of a linked document waits for a moment even if nothing is active, and may crash aria2 as it starts.
+        return started + waiting[: max(1, len(started))]
+
+    def held_back(self, rows: Sequence[Task]) -> set[str]:
+        """Return the tasks that aria2 must not run now because they may crash it. Forgets all tasks except `rows`."""
+        runs = [AttemptRef(task.id, task.attempt) for task in rows]
+        running = [AttemptRef(gid, self.attempts.get(gid, 0)) for gid in self.downloads if self.runs(gid)]
+        self._crash_tracker.observe(runs, running, self._clock())
+        return self._crash_tracker.held_back(runs)
+
+    def clear(self, task: Task) -> None:
+        """Clear the attempt of crash suspicion: its download is complete."""
+        self._crash_tracker.clear(AttemptRef(task.id, task.attempt))
+
+    async def add_all(self, prepared_tasks: Sequence[PreparedTask]) -> list[AriaClusterError | None]:
+        """Start downloads; see the port. They count as running while the answer is pending, and also if it is lost."""
+        errors: dict[str, AriaClusterError] = {}
+        jobs: list[Job] = []
+        for prepared in prepared_tasks:
+            try:
+                jobs.append(await self._job(prepared))
+            except AriaClusterError as error:
+                errors[prepared.task.id] = error
+        attempts = {task.id: task.attempt for task, *_ in prepared_tasks}
+        self.attempts.update((job.gid, attempts[job.gid]) for job in jobs)
+        for job, refusal in zip(jobs, await self._downloader.add_all(jobs) if jobs else (), strict=True):
+            if refusal is not None:
+                errors[job.gid] = refusal
+            if isinstance(refusal, InvalidInput):
+                self.attempts.pop(job.gid, None)
+        return [errors.get(task.id) for task, *_ in prepared_tasks]
+
+    async def _job(self, prepared: PreparedTask) -> Job:
+        task, folder, out = prepared
+        spec = self._secrets.decrypt(task.spec)
+        if task.spec.document is None and (mirror := retry.mirror_to_try(task)):
+            alone = {"split": "1", "max-connection-per-server": "1"}
+            place = task.spec.urls.index(mirror)
+            spec = msgspec.structs.replace(spec, urls=(spec.urls[place],), options={**spec.options, **alone})
+        elif retry.had_range_mismatch(task):
+            spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
+        document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
+        return Job(
+            gid=task.id,
+            urls=() if document or spec.copy_of else spec.urls,
+            document=document,
+            folder=folder,
+            out=out or spec.out,
+            options=spec.options,
+            in_order=copy_placement.copies_while_downloading(spec),
+            source=task.source,
+            headers=spec.headers,
+            checksum=spec.checksum,
+            connections=task.connections,
+            local_servers=self._local_servers(task),
+            is_retry=task.failed_attempts > 0,
+        )
+
+    async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
+        """Remove downloads; see the port."""
+        errors = await self._downloader.remove_all(gids)
+        for gid, error in zip(gids, errors, strict=True):
+            if error is None:
+                self.attempts.pop(gid, None)
+                self.downloads.pop(gid, None)
+        return errors
+
+    async def remove(self, gid: str) -> None:
+        """Remove one download. Raises its error."""
+        if error := (await self.remove_all([gid]))[0]:
+            raise error
+
+    async def reorder(self, tasks: Mapping[str, Task]) -> None:
+        """Let urgent downloads start before the others that wait."""
+        if gids := corrected_order(self.downloads, tasks):
+            await self._downloader.reorder(gids)
+
+    def forget_missing(self, present: Collection[str]) -> list[str]:
+        """Return the downloads whose folder is missing from `present`, and detach them from their attempts, so that
+        they start again."""
+        missing = [gid for gid in self.attempts if gid not in present]
+        self.attempts.update(dict.fromkeys(missing, 0))
+        return missing
+
+    def forget_disconnected(self, address: str) -> list[str]:
+        """Return the downloads that have stopped moving since this machine got the new `address`, and let them start again.
+        Their connections hang without an error, and aria2 would wait for a minute."""
+        active = (one.gid for one in self.downloads.values() if one.status == "active" and not one.seeding)
+        self._addresses = {gid: self._addresses.get(gid, address) for gid in active}
+        disconnected = [gid for gid, old in self._addresses.items() if old != address and not self.downloads[gid].speed]
+        for gid in disconnected:
+            self.attempts[gid], self._addresses[gid] = 0, address
+        return disconnected
+
+    async def set_limits(self, member: Member | None, settings: ClusterSettings, speed_share: int) -> None:
+        """Apply the limits set for this node or for the whole cluster. `speed_share`: bytes/s, 0 for no limit."""
+        if member is None:
+            return
+        seeding = sum(download.seeding for download in self.downloads.values())  # they occupy slots in aria2
+        limits = Aria2Limits(
+            # With 0 slots the leader assigns nothing; running downloads continue.
+            slots=max(1, settings.slots_of(member)) + seeding,
+            download_limit=min((one for one in (member.limits.download_limit, speed_share) if one), default=0),
+            upload_limit=member.limits.upload_limit,
+        )
+        if limits != self._limits:
+            self._limits = limits
+            try:
+                await self._downloader.set_limits(limits)
+            except Unavailable as error:
+                log.info("limits deferred until aria2 restarts", reason=error.detail)
+
+
+RESCAN_INTERVAL_S = 60.0
+"""Seconds between scans, in case a person changed the folders."""
+
+
+class StagingIndex:
+    """Known staging folders. `clock` returns monotonic seconds."""
+
+    def __init__(self, folders: DownloadStorage, clock: Callable[[], float]) -> None:
+        self._folders = folders
+        self._clock = clock
+        self._entries: dict[str, StagingFolder] | None = None
+        self._scanned_at = 0.0
+        self.spares: dict[str, int] = {}
+        """See `StatusReport.spares`."""
+
+    @property
+    def entries(self) -> dict[str, StagingFolder]:
+        """Staging folders by task id. Callers update it when they change a folder."""
+        assert self._entries is not None  # a plan is made only from known folders
+        return self._entries
+
+    @property
+    def is_scanned(self) -> bool:
+        return self._entries is not None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time for a scan."""
+        return self._entries is None or self._clock() - self._scanned_at >= RESCAN_INTERVAL_S
+
+    def invalidate(self) -> None:
+        """Make a scan due: the disk was missing, so the entries may be wrong."""
+        self._scanned_at = float("-inf")
+
+    def forget(self) -> None:
+        """Drop all entries: an interrupted action may have left them wrong."""
+        self._entries = None
+
+    async def scan(self, arriving: Iterable[str]) -> None:
+        """Scan the staging folders. `arriving` tasks, which are being transferred here, get an entry even before they
+        have a folder. If the disk fails, the old entries stay; without any, `Unavailable` is raised."""
+        self._scanned_at = self._clock()
+        try:
+            found = await self._folders.list_staging()
+        except Unavailable as error:
+            if self._entries is None:
+                raise
+            log.warning("staging scan failed", reason=error.detail)
+            return
+        refused = {
+            task_id: known for task_id, known in (self._entries or {}).items() if known.is_rejected and task_id in found
+        }
+        self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | refused
+
+    async def measure_spares(self, task_ids: Sequence[str], guard: TaskGuard = nullcontext) -> None:
+        """Set `spares` to the partial downloads of these tasks. Nothing writes to them, so each is measured once."""
+        self.spares = {task_id: self.spares[task_id] for task_id in task_ids if task_id in self.spares}
+        for task_id in task_ids:
+            if task_id not in self.spares:
+                with guard(task_id), suppress(Unavailable):
+                    self.spares[task_id] = await self._folders.completed_bytes(task_id)
+
+    def mark_rejected(self, task_id: str) -> None:
+        """Note that the published files don't complete the task."""
+        if task_id in self.entries:
+            self.entries[task_id] = self.entries[task_id]._replace(is_rejected=True)
+
+
+CHECK_INTERVAL_S = 1.0
+"""Seconds between checks of folder and disk. Rounds can be much more frequent."""
+
+
+class HealthMonitor:
+    """Checks the download folder and the disk. `health` is the result of the last check. `clock` returns monotonic
+    seconds."""
+
+    def __init__(self, folders: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
+        self.health = NodeHealth()
+        self._folders = folders
+        self._machine = machine
+        self._checked_at = float("-inf")
+        self._problem = ""
+        self._free: int | None = None
+        self._clock = clock
+
+    @property
+    def writable(self) -> bool:
+        """Whether downloads may write to the folder. If not, they are stopped and resumed later."""
+        return not self._problem and not self.health.full
+
+    async def check_folder(self) -> bool:
+        """Check the folder now, after an error that it may have caused."""
+        self._problem = await self._folders.problem()
+        return not self._problem
+
+    @property
+    def free(self) -> int:
+        """Free bytes on the disk; 0 if unknown."""
+        return self._free or 0
+
+    async def check(self, fault: str, settings: ClusterSettings, *, force: bool = False) -> NodeHealth:
+        """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
+        interval."""
+        if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
+            is_usable = await self.check_folder()
+            stats = await self._machine.stats()
+            # If the folder is missing, these may be the numbers of the disk below its mount point.
+            # Zero free bytes still mean a full disk.
+            known = stats.disk_total and (is_usable or not stats.disk_free)
+            self._free = stats.disk_free if known else None
+            self._checked_at = now
+        before = self.health
+        self.health = before.update(fault or self._problem, self._free, settings.min_free, now)
+        if self.health.full != before.full:
+            event = "disk full" if self.health.full else "disk has free space again"
+            log.warning(event, free=self._free, min_free=settings.min_free)
+        return self.health

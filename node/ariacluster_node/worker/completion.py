@@ -1,0 +1,186 @@
+"""Complete finished downloads: reject error pages, publish the files, and report them."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import structlog
+
+from ariacluster.domain import error_pages
+from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task_validation import is_one_file
+from ariacluster.messages import to_text
+from ariacluster_node.state.commands import Command, Start
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.retry import IO_ERROR
+from ariacluster_node.state.task_errors import attempt_failed
+from ariacluster_node.storage.interface import DownloadStorage, PublishRequest, StagingFolder
+from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
+from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind
+from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
+from ariacluster_node.worker.reports import Outcome, attempt_completed, completed_earlier, got_web_page, outcome_of
+
+log = structlog.get_logger()
+
+SMALL_FILE = 8 * 1024 * 1024
+"""Files up to this size (bytes) reach the disk at once, so nothing waits for them."""
+
+CLAIM_TIMEOUT_S = 2.0
+"""A commit takes milliseconds. A node that is cut off must not wait long with its files."""
+
+FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 300.0
+"""Seconds until a failed publication is tried again. The pause doubles each time."""
+
+
+class Postponed(NamedTuple):
+    """When to try a publication again (loop time, s), and the pause before that (s)."""
+
+    due: float
+    pause: float
+
+
+class Completion:
+    """Carries out the worker's actions for finished downloads. Remembers only which publications failed."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        aria2: Aria2State,
+        folders: DownloadStorage,
+        staging: StagingIndex,
+        *,
+        health: HealthMonitor,
+        checks: BackgroundChecks,
+    ) -> None:
+        self._replica = replica
+        self._aria2 = aria2
+        self._folders = folders
+        self._staging = staging
+        self._health = health
+        self._checks = checks
+        self._postponed: dict[str, Postponed] = {}
+
+    def forget_deleted(self) -> None:
+        """Forget the tasks whose staging folders are gone."""
+        for task_id in self._postponed.keys() - self._staging.entries.keys():
+            del self._postponed[task_id]
+
+    async def publish(self, actions: Sequence[PublishFiles]) -> list[Outcome]:
+        """Publish complete downloads. Large files are flushed to disk in the background first, which can take many
+        seconds."""
+        claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
+        tasks = [task for task in claimed if self._is_ready(task)]
+        pages = await self._reject_pages(tasks)
+        tasks = [task for task in tasks if task.id not in pages]
+        seeding = {task.id for task in tasks if self._seeds(task)}
+        jobs = [
+            PublishRequest(t.id, t.attempt, t.spec.dir, content_hash(t.spec), t.id in seeding, self._file_name(t))
+            for t in tasks
+        ]
+        receipts = await self._folders.publish_all(jobs)
+        failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
+        dropped: dict[str, AriaClusterError | None] = {}
+        # A fault of the node doesn't fail the task: it is published later.
+        faulty = self._health.health.faulty or (bool(failed) and not await self._health.check_folder())
+        if failed and not faulty:
+            dropped = dict(zip(failed, await self._aria2.remove_all(failed), strict=True))
+            self._staging.invalidate()
+        outcomes: dict[str, Outcome] = pages
+        for task, receipt in zip(tasks, receipts, strict=True):
+            if isinstance(receipt, Unavailable):
+                if not faulty and task.id in seeding:
+                    log.warning("seeding ends", task=task.id, reason=receipt.message)
+                    outcomes[task.id] = dropped[task.id] or []  # it may work without seeding
+                    continue
+                outcomes[task.id] = receipt if faulty else dropped[task.id] or self._postpone(task, receipt.message)
+                continue
+            self._postponed.pop(task.id, None)
+            self._staging.entries[task.id] = StagingFolder(receipt)
+            self._aria2.clear(task)
+            log.info("published", task=task.id, files=receipt.result.file_count, bytes=receipt.result.total_bytes)
+            outcomes[task.id] = await outcome_of(self._finish(ReportCompleted(task, receipt)))
+        return [outcomes.get(action.task.id, []) for action in actions]
+
+    async def _claim(self, tasks: list[Task]) -> list[Task]:
+        """Report the start of downloads that finished at once, and leave out those that the leader has moved meanwhile: it
+        takes them for idle, and two nodes would publish the file. Without a leader, all are published."""
+        replica = self._replica
+        queued = [task for task in tasks if task.state is TaskState.QUEUED and task.node == replica.node_id]
+        if queued and len(replica.table.members) > 1 and replica.status and replica.status.leader:
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(CLAIM_TIMEOUT_S):
+                    await replica.propose([Start(task.id, task.attempt) for task in queued])
+        moved = {task.id for task in queued if replica.table.tasks.get(task.id, task).attempt != task.attempt}
+        return [task for task in tasks if task.id not in moved]
+
+    def _file_name(self, task: Task) -> str:
+        """Return the name for the task's file: the requested one, else that of the server."""
+        download = self._aria2.downloads.get(task.id)
+        return task.spec.out or (download.name if download else "")
+
+    def _seeds(self, task: Task) -> bool:
+        download = self._aria2.downloads.get(task.id)
+        return download is not None and download.seeding
+
+    async def _reject_pages(self, tasks: Sequence[Task]) -> dict[str, Outcome]:
+        """Delete downloads that are web pages instead of the wanted files. Return their failures."""
+        sizes = {task.id: download.total for task in tasks if (download := self._aria2.downloads.get(task.id))}
+        uncertain = [
+            task
+            for task in tasks
+            if error_pages.may_be_page(task, sizes.get(task.id, error_pages.PAGE_BYTES))
+            and is_one_file(task.spec)
+            and not task.source
+        ]
+        heads = await self._folders.read_heads([task.id for task in uncertain]) if uncertain else {}
+        pages = [task for task in uncertain if error_pages.is_page(task, sizes[task.id], heads.get(task.id, b""))]
+        failures: dict[str, Outcome] = {}
+        for task, error in zip(pages, await self._aria2.remove_all([task.id for task in pages]), strict=True):
+            if error is None:
+                [error] = await self._folders.discard_all([task.id])
+            if error is None:
+                self._staging.entries.pop(task.id, None)
+            failures[task.id] = error or [got_web_page(task)]
+        return failures
+
+    def _is_due(self, task: Task) -> bool:
+        """Return whether the task can be published now: not within the pause after a failed try."""
+        return task.id not in self._postponed or self._postponed[task.id].due <= asyncio.get_running_loop().time()
+
+    def _is_ready(self, task: Task) -> bool:
+        download = self._aria2.downloads.get(task.id)
+        if download is not None and download.total <= SMALL_FILE and is_one_file(task.spec):
+            return True
+        if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
+            self._staging.entries[task.id] = StagingFolder(None, whole=content_hash(task.spec))
+        return self._checks.result(CheckKind.DISK, task) is not None
+
+    def _postpone(self, task: Task, reason: str) -> list[Command]:
+        """Keep the complete files and publish them later. The attempt fails, so that the table has the reason and the
+        slot is free."""
+        before = self._postponed.get(task.id)
+        pause = min(2 * before.pause, MAX_PAUSE_S) if before else FIRST_PAUSE_S
+        self._postponed[task.id] = Postponed(asyncio.get_running_loop().time() + pause, pause)
+        log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
+        if not self._replica.is_assigned_here(task):
+            return []
+        started: list[Command] = [Start(task.id, task.attempt)] if task.state is TaskState.QUEUED else []
+        return [*started, attempt_failed(task, IO_ERROR, reason)]
+
+    async def report(self, actions: Sequence[ReportCompleted]) -> list[Outcome]:
+        return [await outcome_of(self._finish(action)) for action in actions]
+
+    async def _finish(self, action: ReportCompleted) -> list[Command]:
+        """Report a published task. Files of an earlier attempt count only if they are unchanged, as another node may be
+        stopped because of them."""
+        task, receipt = action
+        if receipt.attempt == task.attempt and task.node == self._replica.node_id:
+            download = self._aria2.downloads.get(task.id)
+            return [attempt_completed(task, receipt, download.validator if download else "")]
+        if await self._folders.is_intact(task.id):
+            log.info("completed by an earlier attempt", task=task.id, attempt=receipt.attempt, now=task.attempt)
+            return [completed_earlier(task, receipt, self._replica.node_id)]
+        self._staging.mark_rejected(task.id)
+        return []

@@ -1,0 +1,362 @@
+"""Status reports: every node reports to the leader once a second, and gets the reports of the others if somebody needs them."""
+
+import asyncio
+import contextlib
+import math
+import secrets
+from collections.abc import Callable, Iterator
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
+from ariacluster.domain.member import Member, StatusReport
+from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
+from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
+from ariacluster_node.scheduler.speed_share import SpeedShares
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.concurrency import WakeEvent, race, until_next
+from ariacluster_node.system.machine import Machine
+from ariacluster_node.worker.worker import Worker
+
+log = structlog.get_logger()
+
+REPORT_PERIOD = 1.0
+"""Seconds between reports."""
+
+MAX_AGE_S = 2.0
+"""Maximum age (s) of the other nodes' reports while they are needed, unless the leader doesn't answer."""
+
+CLOCK_INTERVAL_S = 60.0
+"""Maximum seconds between comparisons of this machine's clock with those of the other nodes."""
+
+DOUBTED_CLOCK_INTERVAL_S = 0.5
+"""The same while a clock seems wrong: the others may be set to the same time."""
+
+FIRST_COMPARISON_S = 3.0
+"""Seconds that a starting node waits for the time of the others, before it uses its own."""
+
+REFRESH_TIMEOUT_S = 2.0
+"""Seconds that `refresh` waits for the leader."""
+
+STOP_TIMEOUT_S = 0.5
+"""Maximum seconds for the last report of a node that shuts down."""
+
+FIRST_RETRY_S, MAX_RETRY_S = 0.05, 1.0
+"""Seconds between attempts to reach the leader. The delay doubles each time, with jitter. A new leader rejects reports for a
+short time, until it may act."""
+
+WARN_AFTER = 4
+"""Failed attempts before a warning: every election causes some."""
+
+SMOOTHING = 3.0
+"""Seconds over which speeds are averaged for the peak: aria2 receives data in bursts."""
+
+HALF_LIFE = 600.0
+"""Seconds in which the peak speed halves: the speed of an uplink varies over the day."""
+
+
+class PeakSpeed:
+    """The recent peak of a speed in bytes/s."""
+
+    def __init__(self) -> None:
+        self._smooth = self._peak = 0.0
+        self._at: float | None = None
+
+    def update(self, speed: int, now: float) -> int:
+        """Add the current speed at the time `now` (s). Return the peak."""
+        if self._at is not None:
+            passed = max(0.0, now - self._at)
+            self._smooth += (speed - self._smooth) * (1 - math.exp(-passed / SMOOTHING))
+            self._peak = max(self._peak * 0.5 ** (passed / HALF_LIFE), self._smooth)
+        self._at = now
+        return round(self._peak)
+
+
+class LeaderStream:
+    """The leader's end of a report stream. Valid while this node leads in `term`."""
+
+    def __init__(
+        self,
+        term: int,
+        node_status: NodeStatusTable,
+        speed_shares: SpeedShares,
+        clock: ClusterClock,
+        lead: Callable[[], int],
+    ) -> None:
+        self.term = term
+        self.node = ""
+        """Id of the reporting node; empty until its first report."""
+        self._node_status = node_status
+        self._speed_shares = speed_shares
+        self._clock = clock
+        self._lead = lead
+        self._wake = asyncio.Event()
+        self._ended = self._asked = False
+
+    def receive(self, frame: ReportFrame) -> None:
+        """Store a report. Raises `NoLeader` if this node stopped leading, `InvalidInput` for another node's report."""
+        if self._ended or self._lead() != self.term:
+            raise NoLeader("raft.not_leader")
+        node = frame.report.node
+        if not node or self.node not in ("", node):
+            raise InvalidInput("peer.own_status")
+        self.node = node
+        self._node_status.set_leading(True)
+        self._node_status.update(frame.report)
+        if frame.watching:
+            self._asked = True
+            self._wake.set()
+
+    async def next(self) -> Overview:
+        """Wait until the node asks, and return the other nodes' reports. Raises `NoLeader` when this node stops leading."""
+        while not self._ended:
+            if self._asked:
+                self._asked = False
+                now = self._clock.monotonic()
+                nodes = self._node_status.reports()
+                return Overview(
+                    tuple(
+                        ReceivedReport(report, max(0.0, now - at))
+                        for id, (report, at) in nodes.items()
+                        if id != self.node
+                    ),
+                    self._speed_shares.share_of(self.node),
+                )
+            self._wake.clear()
+            await self._wake.wait()
+        raise NoLeader("raft.not_leader")
+
+    def end(self) -> None:
+        self._ended = True
+        self._wake.set()
+
+
+class Heartbeats:
+    """Sends this node's reports to the leader, or receives those of the others if this node is the leader."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        node_status: NodeStatusTable,
+        local_node: LocalNode,
+        worker: Worker,
+        downloader: Downloader,
+        machine: Machine,
+        peers: PeerClient,
+        clock: ClusterClock,
+    ) -> None:
+        self._replica = replica
+        self._node_status = node_status
+        self._local_node = local_node
+        self._worker = worker
+        self._downloader = downloader
+        self._machine = machine
+        self._peers = peers
+        self._clock = clock
+        self._started_at = clock.monotonic()
+        self._speed_shares = SpeedShares(replica, node_status, clock)
+        self._peak = PeakSpeed()
+        self._report: StatusReport | None = None
+        self._follower_streams: set[LeaderStream] = set()
+        self._refreshed_at = float("-inf")  # when the last overview arrived
+        self._refreshed = asyncio.Condition()  # notified when an overview arrives
+        self._wake = WakeEvent()  # create a new report
+        self._due = WakeEvent()  # send a report, or leave the stream
+        self._changed = WakeEvent()  # the leader may have changed
+        worker.on_problem_change(self._wake)
+        worker.on_completed = self._on_completed
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        self._replica.consensus.on_change(self._on_change)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._observe())
+                group.create_task(self._follow())
+        finally:
+            for stream in self._follower_streams:
+                stream.end()
+
+    def _on_change(self) -> None:
+        self._check_lead()
+        self._check_clock()
+        self._wake()
+        self._due()
+        self._changed()
+
+    def _on_completed(self) -> None:
+        """Report at once if tasks complete much faster than the leader knows: it assigns too few until then."""
+        if self._report and self._worker.completion_rate > 1.5 * self._report.completion_rate + 1:
+            self._wake()
+
+    # -- this node's report ---------------------------------------------------------------------------------------
+
+    async def _observe(self) -> None:
+        while True:
+            self._check_lead()
+            self._check_clock()
+            self._report = await self._own_report()
+            self._node_status.update(self._report)
+            self._worker.speed_limit = self._speed_shares.update()
+            self._due()
+            await self._wake.wait(until_next(REPORT_PERIOD))
+
+    def _check_clock(self) -> None:
+        replica, status = self._replica, self._replica.status
+        if status is None or not status.ready:
+            return  # with a table that is still empty, this node would seem to be alone
+        present = {one.id for one in replica.table.members.values() if not (one.lost_since or one.vote_released)}
+        self._clock.correct(present | {status.me, status.leader or status.me}, status.leader)
+        if self._clock.is_agreed:
+            replica.knows_time.set()
+        elif not replica.knows_time.is_set():
+            asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
+
+    async def _own_report(self) -> StatusReport:
+        stats = await self._machine.stats()
+        totals = self._downloader.totals()
+        now = self._clock.monotonic()
+        report = StatusReport(
+            node=self._replica.node_id,
+            download_speed=totals.download_speed,
+            upload_speed=totals.upload_speed,
+            disk_free=stats.disk_free,
+            disk_total=stats.disk_total,
+            cpu=stats.cpu,
+            memory=stats.memory,
+            uptime=now - self._started_at,
+            aria2_version=self._downloader.version,
+            problem=self._worker.problem,
+            evacuate=self._worker.evacuate,
+            peak_speed=self._peak.update(totals.download_speed, now),
+            completion_rate=self._worker.completion_rate,
+            tasks=self._worker.progress(),
+            spares=self._worker.spares,
+        )
+        return self._with_time(report)
+
+    def _with_time(self, report: StatusReport) -> StatusReport:
+        agreed_time = self._clock.now() if self._clock.is_agreed else 0
+        return msgspec.structs.replace(report, clock=self._clock.machine_now(), agreed_time=agreed_time)
+
+    # -- to the leader --------------------------------------------------------------------------------------------
+
+    def _other_leader(self) -> Member | None:
+        """Return the leader; None if there is none or this node is the leader."""
+        leader = self._local_node.leader()
+        return None if leader is None or leader.id == self._replica.node_id else leader
+
+    async def _follow(self) -> None:
+        """Keep a report stream to the current leader."""
+        failed_attempts = 0
+        while True:
+            leader = self._other_leader()
+            if leader is None:
+                failed_attempts = 0
+                await self._changed.wait(until_next(REPORT_PERIOD))
+                continue
+            began = self._clock.monotonic()
+            try:
+                await self._report_to(leader)
+            except AriaClusterError as error:
+                reason = error.detail
+            else:
+                failed_attempts = 0
+                continue
+            failed_attempts = 1 if self._clock.monotonic() - began > MAX_RETRY_S else failed_attempts + 1
+            if failed_attempts > 1:
+                await self._mark_refreshed()  # don't let requests wait for this leader
+            if failed_attempts == WARN_AFTER:
+                log.warning("cannot report to leader", leader=leader.name, reason=reason)
+            pause = min(MAX_RETRY_S, FIRST_RETRY_S * 2 ** min(failed_attempts - 1, 10))
+            await self._changed.wait(pause * (0.5 + secrets.randbelow(500) / 1000))
+
+    async def _report_to(self, leader: Member) -> None:
+        """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
+        async with self._peers.report_stream(leader.api_address) as stream:
+            answered = asyncio.Event()  # one request at a time, so that a slow node doesn't accumulate overviews
+            answered.set()
+            await race(self._listen(stream, answered), self._send_reports(leader, stream, answered))
+
+    async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
+        while (now := self._other_leader()) and (now.id, now.api_address) == (leader.id, leader.api_address):
+            needs_clocks = self._age() > (CLOCK_INTERVAL_S if self._clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
+            watching = (self._node_status.is_watched or needs_clocks) and answered.is_set()
+            if watching:
+                answered.clear()
+            await stream.send(ReportFrame(self._with_time(self._report or await self._own_report()), watching))
+            await self._due.wait(2 * REPORT_PERIOD)  # repeat the last report if a hanging disk delays the next
+
+    async def report_stop(self) -> None:
+        """Tell the leader that this node shuts down, so that no download is suspected to have crashed it. Call it after `run`
+        has ended."""
+        leader = self._other_leader()
+        if leader is None or self._report is None:
+            return
+        with contextlib.suppress(AriaClusterError, TimeoutError):
+            async with asyncio.timeout(STOP_TIMEOUT_S), self._peers.report_stream(leader.api_address) as stream:
+                await stream.send(ReportFrame(msgspec.structs.replace(self._with_time(self._report), stopping=True)))
+
+    async def _listen(self, stream: ReportStream, answered: asyncio.Event) -> None:
+        while True:
+            overview = await stream.receive()
+            self._node_status.update_all(overview)
+            self._check_clock()
+            self._speed_shares.receive(overview.speed_share)
+            answered.set()
+            await self._mark_refreshed()
+
+    async def _mark_refreshed(self) -> None:
+        self._refreshed_at = self._clock.monotonic()
+        async with self._refreshed:
+            self._refreshed.notify_all()
+
+    async def refresh(self) -> None:
+        """Return once the other nodes' reports are at most `MAX_AGE_S` seconds old, or the leader doesn't answer. The leader
+        then keeps sending them for a while."""
+        self._node_status.keep_watching()
+        if self._other_leader() is None or self._age() < MAX_AGE_S:
+            return
+        self._due()
+        try:
+            async with asyncio.timeout(REFRESH_TIMEOUT_S), self._refreshed:
+                await self._refreshed.wait_for(lambda: self._age() < MAX_AGE_S)
+        except TimeoutError:
+            await self._mark_refreshed()  # don't let others wait for this leader, too
+
+    def _age(self) -> float:
+        return self._clock.monotonic() - self._refreshed_at
+
+    # -- as the leader --------------------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def listen(self) -> Iterator[LeaderStream]:
+        """Receive the reports of a node. Raises `NoLeader` if this node isn't the leader."""
+        stream = LeaderStream(
+            self._local_node.require_lead(),
+            self._node_status,
+            self._speed_shares,
+            self._clock,
+            self._local_node.require_lead,
+        )
+        self._follower_streams.add(stream)
+        try:
+            yield stream
+        finally:
+            self._follower_streams.discard(stream)
+            if stream.node and all(other.node != stream.node for other in self._follower_streams):
+                self._node_status.disconnected(stream.node)
+
+    def _check_lead(self) -> None:
+        """End all streams when this node stops leading, so that the others look for the new leader."""
+        leads = self._replica.is_active_leader
+        status = self._replica.status
+        self._node_status.set_leading(leads)
+        for stream in self._follower_streams:
+            if not leads or status is None or stream.term != status.term:
+                stream.end()

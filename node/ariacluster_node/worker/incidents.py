@@ -1,0 +1,106 @@
+"""Record in the history when something goes wrong on this node, and when it is over.
+
+Nothing can be written without a majority, so incidents wait here until there is one again, also in a recovered cluster.
+"""
+
+from collections import deque
+from contextlib import suppress
+from typing import NamedTuple
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.history import MAX_DETAIL_CHARS, Kind
+from ariacluster.messages import message, shorten, to_text
+from ariacluster.units import format_size
+from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.cluster.clock import ClusterClock, describe_error
+from ariacluster_node.state.commands import RecordIncident
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.concurrency import WakeEvent, until_next
+from ariacluster_node.worker.worker import STARTING, Worker
+
+log = structlog.get_logger()
+
+CHECK_INTERVAL_S = 1.0
+
+MAX_WAITING = 100
+"""Incidents that wait for a majority; the oldest ones are dropped."""
+
+
+class Incident(NamedTuple):
+    """`at`: monotonic seconds, because the clock may be what is wrong."""
+
+    kind: Kind
+    detail: str
+    at: float
+
+
+class Incidents:
+    """Runs on every node, across changes of its cluster."""
+
+    def __init__(self, replica: Replica, worker: Worker, downloader: Downloader, clock: ClusterClock) -> None:
+        self._replica = replica
+        self._worker = worker
+        self._downloader = downloader
+        self._clock = clock
+        self._exit_count = downloader.exit_count
+        self._ongoing: set[Kind] = set()
+        self._waiting: deque[Incident] = deque(maxlen=MAX_WAITING)
+        self._wake = WakeEvent()
+        worker.on_problem_change(self._wake)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await self._wake.wait(until_next(CHECK_INTERVAL_S))
+            self._check()
+            try:
+                await self._record()
+            except AriaClusterError as error:
+                log.debug("incident not recorded yet", reason=error.detail)
+
+    def _check(self) -> None:
+        replica, me = self._replica, self._replica.node_id
+        if self._exit_count != self._downloader.exit_count:
+            self._exit_count = self._downloader.exit_count
+            self._add(Kind.NODE_ARIA2_CRASHED)
+        if not (replica.ready and replica.import_done and me in replica.table.members):
+            return  # a node that starts has no majority and no settings yet
+        self._track(self._problem(), Kind.NODE_PROBLEM, Kind.NODE_HEALTHY)
+        error = self._clock.wrong_clocks(me).get(me)
+        self._track(
+            describe_error(replica.table.name_of(me), error) if error else "",
+            Kind.NODE_CLOCK_WRONG,
+            Kind.NODE_CLOCK_RIGHT,
+        )
+        lost = replica.quorum_lost()
+        if lost and Kind.MAJORITY_LOST not in self._ongoing:
+            log.warning("majority lost", reason=to_text(lost))
+        self._track(lost, Kind.MAJORITY_LOST, Kind.MAJORITY_RESTORED)
+
+    def _problem(self) -> str:
+        """Return why this node takes no tasks; empty if it does."""
+        if self._worker.evacuate and not self._worker.problem:
+            return message("health.disk_low", size=format_size(self._replica.table.settings.min_free))
+        return "" if self._worker.problem == STARTING else self._worker.problem
+
+    def _track(self, problem: str, begins: Kind, ends: Kind) -> None:
+        """Add an incident if the problem has appeared or disappeared."""
+        if problem and begins not in self._ongoing:
+            self._ongoing.add(begins)
+            self._add(begins, problem)
+        elif not problem and begins in self._ongoing:
+            self._ongoing.remove(begins)
+            self._add(ends)
+
+    def _add(self, kind: Kind, detail: str = "") -> None:
+        self._waiting.append(Incident(kind, shorten(detail, MAX_DETAIL_CHARS), self._clock.monotonic()))
+
+    async def _record(self) -> None:
+        while self._waiting and not self._replica.stale:
+            kind, detail, at = self._waiting[0]
+            age_ms = round((self._clock.monotonic() - at) * 1000)
+            with suppress(InvalidInput):  # a path that the log can't store
+                await self._replica.change(RecordIncident(kind, self._replica.node_id, detail, age_ms))
+            self._waiting.popleft()

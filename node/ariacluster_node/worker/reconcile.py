@@ -1,0 +1,295 @@
+"""Plan the worker's next actions by comparing the assigned tasks with what aria2 and the disk have.
+
+Level-triggered: after a restart or a lost message, the plan for the current state is still correct. The worker carries
+out the actions; each one brings the actual state closer to the desired one.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import nullcontext
+from hashlib import blake2b
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+
+from ariacluster.domain.errors import TaskGuard
+from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.queue import overtakes, queue_key
+from ariacluster_node.storage.interface import Receipt, StagingFolder
+
+MAX_DELETIONS = 500
+"""Tasks whose files are deleted in one round: downloads wait for the end of the round."""
+
+
+def content_hash(spec: TaskSpec) -> int:
+    """Return a hash of the fields that decide which files the same links produce."""
+    request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items())))
+    return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1
+
+
+class Transfer(msgspec.Struct, frozen=True, kw_only=True):
+    """Progress of a hand-off from another node for one attempt, in bytes and bytes per second. `ended`: no more data
+    will come; it is complete or was given up."""
+
+    attempt: int
+    ended: bool = False
+    total: int = 0
+    completed: int = 0
+    speed: int = 0
+
+
+class AddDownload(NamedTuple):
+    """Add the task to aria2, which resumes from the staging folder. `discard_existing`: empty the folder first."""
+
+    task: Task
+    discard_existing: bool
+
+
+class RemoveDownload(NamedTuple):
+    """Remove the download from aria2; keep the staging folder."""
+
+    gid: str
+
+
+class StartTransfer(NamedTuple):
+    """Fetch the partial data from the node that has it, replacing any in the staging folder."""
+
+    task: Task
+
+
+class StopTransfer(NamedTuple):
+    """Stop a hand-off that is no longer needed."""
+
+    task_id: str
+
+
+class ReportTransferred(NamedTuple):
+    """Report that the hand-off has ended."""
+
+    task: Task
+
+
+class ReportStarted(NamedTuple):
+    """Report that the download has started, and its size."""
+
+    task: Task
+    size: int
+
+
+class PublishFiles(NamedTuple):
+    """The download is complete: write the receipt and move the files to the download folder. The task may be assigned
+    to another node by now."""
+
+    task: Task
+
+
+class ReportCompleted(NamedTuple):
+    """Report files that were published for this attempt or an earlier one."""
+
+    task: Task
+    receipt: Receipt
+
+
+class ReportFailed(NamedTuple):
+    """Report how the attempt failed."""
+
+    task: Task
+    download: Download
+
+
+class DeleteStaging(NamedTuple):
+    """Delete a staging folder that is no longer needed. Published files stay: they belong to the user."""
+
+    task_id: str
+
+
+class DeleteFiles(NamedTuple):
+    """Delete the published files of a task that a user removed with its data."""
+
+    task_id: str
+
+
+Action = (
+    AddDownload
+    | RemoveDownload
+    | StartTransfer
+    | StopTransfer
+    | ReportTransferred
+    | ReportStarted
+    | PublishFiles
+    | ReportCompleted
+    | ReportFailed
+    | DeleteStaging
+    | DeleteFiles
+)
+
+
+def task_of(action: Action) -> str:
+    """Return the id of the action's task. Actions for different tasks may run concurrently."""
+    match action:
+        case RemoveDownload(gid):
+            return gid
+        case StopTransfer(task_id) | DeleteStaging(task_id) | DeleteFiles(task_id):
+            return task_id
+    return action.task.id
+
+
+def batch_by_kind(actions: Iterable[Action], alone: Collection[str] = ()) -> list[list[list[Action]]]:
+    """Return the action sequence of each task, grouped by the types of their actions, so that each group can run as a
+    batch. Each task in `alone` gets a group of its own."""
+    chains: dict[str, list[Action]] = {}
+    for action in actions:
+        chains.setdefault(task_of(action), []).append(action)
+    alike: dict[tuple[type, ...] | str, list[list[Action]]] = {}
+    for task_id, chain in chains.items():
+        alike.setdefault(task_id if task_id in alone else tuple(map(type, chain)), []).append(chain)
+    return list(alike.values())
+
+
+def plan(
+    node: str,
+    rows: Iterable[Task],
+    downloads: Mapping[str, Download],
+    attempts: Mapping[str, int],
+    staged: Mapping[str, StagingFolder],
+    tasks: Mapping[str, Task],
+    transfers: Mapping[str, Transfer],
+    *,
+    held: Collection[str] = (),
+    probes: Collection[str] = (),
+    deletions: Iterable[str] = (),
+    full: bool = False,
+    seed: bool = True,
+    guard: TaskGuard = nullcontext,
+) -> list[Action]:
+    """Return the next actions for `node`.
+
+    `rows`: tasks assigned to it. `downloads`: aria2's downloads by GID. `attempts`: the attempt for which each
+    of them was added. `staged`: staging folders by task id. `tasks`: all tasks of the cluster, to judge those that are not
+    assigned here. `transfers`: hand-offs from other nodes by task id.
+
+    `held`: tasks that must not be added to aria2 now. `probes`: tasks that test whether a server is back. `deletions`:
+    tasks whose published files must be deleted. `full`: the disk is full or the data cap is reached; complete downloads
+    are still published. `seed`: completed torrents may continue to upload.
+    """
+    actions: list[Action] = []
+    wanted: set[str] = set()
+    fetching: set[str] = set()
+    for task in rows:
+        wanted.add(task.id)
+        with guard(task.id):
+            folder, download = staged.get(task.id), downloads.get(task.id)
+            if ended := _report_published(folder, task) or _publish_complete(folder, task):
+                actions.append(ended)
+                continue
+            if task.holder is not None:
+                fetching.add(task.id)
+                actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
+                continue
+            used = folder is not None and folder.receipt is not None
+            if used or download is None or attempts.get(task.id) != task.attempt:
+                if download is not None:
+                    actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted
+                if used:
+                    actions.append(DeleteStaging(task.id))
+                if not full and task.id not in held:
+                    actions.append(AddDownload(task, discard_existing=used or task.data_node != node))
+            elif full and download.status in ("active", "waiting", "paused") and not download.seeding:
+                actions.append(RemoveDownload(task.id))
+            else:
+                actions.extend(_follow(task, download, probes))
+    # These come first: a hand-off and aria2 must not write to the same folder.
+    actions[:0] = [StopTransfer(task_id) for task_id in transfers if task_id not in fetching]
+    wanted |= {gid for gid, download in downloads.items() if seed and _may_seed(node, download, tasks.get(gid))}
+    actions.extend(RemoveDownload(gid) for gid in downloads if gid not in wanted)
+    for task_id in staged:
+        with guard(task_id):
+            if task_id not in wanted and (action := _check_folder(node, task_id, staged[task_id], tasks)):
+                actions.append(action)
+    # While there is a staging folder, its files may still be published.
+    due = (task_id for task_id in deletions if task_id not in staged and task_id not in downloads)
+    actions.extend(map(DeleteFiles, islice(due, MAX_DELETIONS)))
+    return actions
+
+
+def corrected_order(downloads: Mapping[str, Download], tasks: Mapping[str, Task]) -> list[str]:
+    """Return the GIDs of the waiting downloads in queue order if aria2 has one before a more urgent one; else nothing."""
+    waiting = [tasks[gid] for gid, download in downloads.items() if download.status == "waiting" and gid in tasks]
+    first: Task | None = None
+    for task in reversed(waiting):
+        if first and overtakes(first, task):
+            return [one.id for one in sorted(waiting, key=queue_key)]
+        first = min(first or task, task, key=queue_key)
+    return []
+
+
+def _fetch(
+    task: Task, folder: StagingFolder | None, download: Download | None, transfer: Transfer | None, full: bool
+) -> Iterable[Action]:
+    """Fetch the partial data before doing anything else with the task."""
+    if transfer is not None and transfer.attempt == task.attempt:
+        if transfer.ended:
+            yield ReportTransferred(task)
+        elif full:
+            yield StopTransfer(task.id)
+        return
+    if download is not None:
+        yield RemoveDownload(task.id)
+    if transfer is not None:
+        yield StopTransfer(task.id)
+    if folder is not None:
+        yield DeleteStaging(task.id)
+    if not full:
+        yield StartTransfer(task)
+
+
+def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable[Action]:
+    match download.status:
+        case "complete":
+            yield PublishFiles(task)
+        case "active" if download.seeding:
+            yield PublishFiles(task)
+        case "error" if download.completed and task.state is TaskState.QUEUED and task.data_node is None:
+            yield ReportStarted(task, download.total)  # only a started task keeps its partial data
+        case "error" | "removed":
+            yield ReportFailed(task, download)
+        case "active" if task.state is TaskState.QUEUED or 10 * download.total > 11 * task.size:
+            # Report again when it grows by more than 10 %, as with magnet links: each report is a log entry.
+            yield ReportStarted(task, download.total)
+        case "active" if task.id in probes and download.speed > 0:
+            yield ReportStarted(task, download.total)  # the server answers again, so tasks that wait for it can run
+
+
+def _may_seed(node: str, download: Download, task: Task | None) -> bool:
+    """Return whether a completed torrent keeps its staging folder and seeds for as long as its options say."""
+    return download.seeding and task is not None and task.state is TaskState.COMPLETED and task.node == node
+
+
+def _check_folder(
+    node: str, task_id: str, folder: StagingFolder, tasks: Mapping[str, Task]
+) -> DeleteStaging | ReportCompleted | PublishFiles | None:
+    """Decide about the staging folder of a task that is not assigned here. Keep it while the task may resume here or
+    another node may fetch the data. Complete files complete the task, whichever attempt downloaded them."""
+    task = tasks.get(task_id)
+    if task is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+        return DeleteStaging(task_id)
+    if ended := _report_published(folder, task) or _publish_complete(folder, task):
+        return ended
+    if node not in (task.data_node, *task.spare_nodes) or folder.receipt is not None:
+        return DeleteStaging(task_id)
+    return None
+
+
+def _report_published(folder: StagingFolder | None, task: Task) -> ReportCompleted | None:
+    """Return the report of published files, if the task is not completed. A receipt of an attempt that the task has not
+    reached belongs to an older task with the same id."""
+    if folder is None or folder.receipt is None or folder.is_rejected or folder.receipt.attempt > task.attempt:
+        return None
+    return ReportCompleted(task, folder.receipt)
+
+
+def _publish_complete(folder: StagingFolder | None, task: Task) -> PublishFiles | None:
+    """Return the action that publishes a complete download, whatever happened to its attempt, unless the task now asks
+    for other files."""
+    return PublishFiles(task) if folder is not None and folder.whole == content_hash(task.spec) else None

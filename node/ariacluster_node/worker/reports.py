@@ -1,0 +1,111 @@
+"""Build the commands that report an attempt to the table, small enough for one log entry."""
+
+from collections.abc import Awaitable
+
+import msgspec
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.origin_servers import hash_links
+from ariacluster.domain.task import FailureKind, Result, Task, name_of
+from ariacluster.messages import message, parse
+from ariacluster.units import format_size
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state import retry
+from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, UseOrigin
+from ariacluster_node.state.retry import DISK_FULL
+from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, attempt_failed
+from ariacluster_node.storage.interface import Receipt
+
+MAX_LISTED_BYTES = 16 * 1024
+"""Limit for the paths in a result, in bytes. A command must fit into one log entry, or the task could never end."""
+
+Outcome = list[Command] | AriaClusterError
+"""Result of an action: commands for the table, or the error that stopped it."""
+
+
+async def outcome_of(action: Awaitable[list[Command]]) -> Outcome:
+    try:
+        return await action
+    except AriaClusterError as error:
+        return error
+
+
+def cause_of(download: Download) -> retry.Cause:
+    """Return the cause of the error that ended the download."""
+    return retry.cause(download.error_code, download.error_message)
+
+
+def aria2_crashed(task: Task, crashes: int) -> Fail:
+    """Build the failure of a task that crashed aria2c `crashes` times on this node."""
+    return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True)
+
+
+def got_web_page(task: Task, *, fetched: int = 0) -> Fail:
+    """Build the failure of a task whose link returns a web page instead of the file."""
+    reason = message("failure.web_page", name=name_of(task))
+    return attempt_failed(task, 0, reason, kind=FailureKind.LINK, fetched=fetched)
+
+
+def filled_disk(task: Task, fetched: int) -> Fail:
+    """Build the failure of a download of unknown size that filled the disk."""
+    reason = message("failure.filled_disk", size=format_size(fetched))
+    return attempt_failed(task, DISK_FULL, reason, hopeless=True)
+
+
+def download_failed(task: Task, download: Download, *, away: bool | None = None) -> Fail:
+    """Build the failure of a download that ended in an error. `away`: whether all its origin servers refuse connections
+    from here; None if that wasn't checked."""
+    cause = cause_of(download)
+    if away is not None and away != (cause.kind is FailureKind.UNREACHABLE):
+        cause = retry.REFUSED if away else retry.CAUSES[1]
+    reason = _size_mismatch(download) or cause.message
+    if parse(download.error_message):  # found by the node, not by aria2
+        reason = download.error_message
+    elif download.error_message:
+        reason = message("failure.aria2_said", error=reason, text=download.error_message[:MAX_ARIA2_CHARS])
+    return attempt_failed(
+        task,
+        download.error_code,
+        reason,
+        kind=cause.kind,
+        retry_after=download.retry_after,
+        fetched=download.completed,
+    )
+
+
+def copy_failed(task: Task, download: Download) -> Fail | UseOrigin:
+    """Build the report of a copy from other nodes that ended in an error. A task with links downloads its file instead."""
+    if task.spec.copy_of is None and download.error_code == retry.COPY_FAILED:
+        return UseOrigin(task.id, task.attempt, "failure.copy")
+    return attempt_failed(task, download.error_code, download.error_message, fetched=download.completed)
+
+
+def _size_mismatch(download: Download) -> str:
+    """Explain that the origin's file differs in size from the Metalink or the partial download. Empty if that isn't the
+    cause: without range support aria2 uses the same code, but then it has fetched something."""
+    if download.error_code != retry.CANNOT_RESUME or download.completed or not download.total:
+        return ""
+    return message("failure.size", size=download.total)
+
+
+def attempt_completed(task: Task, receipt: Receipt, validator: str = "") -> Complete:
+    return Complete(task.id, task.attempt, _truncate_files(receipt.result), validator)
+
+
+def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:
+    return CompleteEarlier(task.id, receipt.attempt, node, _truncate_files(receipt.result))
+
+
+def _truncate_files(result: Result) -> Result:
+    """Return the result with as many files as fit into one command. The totals stay complete."""
+    room, files = MAX_LISTED_BYTES, result.files
+    for count, entry in enumerate(files):
+        room -= len(entry.path.encode())
+        if room < 0:
+            return msgspec.structs.replace(result, files=files[:count])
+    return result
+
+
+def file_info_command(task: Task, size: int, validator: str = "") -> SetFileInfo:
+    """Build the command that records the file's current size and validator at the origin."""
+    return SetFileInfo(task.id, size, validator, hash_links(task.spec))

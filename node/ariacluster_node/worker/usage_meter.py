@@ -1,0 +1,130 @@
+"""Count the bytes that this node transfers, add them to the cluster's statistics, and enforce the data cap."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import date, timedelta
+
+from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
+from ariacluster.domain.task import Task
+from ariacluster.domain.traffic_usage import DayUsage, add_counts, cap_of, uplink_of, used_since
+from ariacluster.messages import message
+from ariacluster.protocol.resources import StatisticsResource, UplinkResource
+from ariacluster.time_zones import local_time
+from ariacluster.units import format_size
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import RecordUsage
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.clock import Clock
+
+RECORD_INTERVAL_S = 10.0
+"""Seconds between log entries of a node that downloads. A node that stops loses at most this much of its count."""
+
+
+class UsageMeter:
+    """The worker calls `start` and `observe`; `run` writes the counts to the log. Copies between nodes don't count."""
+
+    def __init__(self, replica: Replica, clock: Clock) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._tasks: dict[str, Task] = {}
+        self._resumed: set[str] = set()
+        self._seen: dict[str, Download] = {}
+        self._seen_at = clock.monotonic()
+        self._downloaded = self._uploaded = 0
+        self._by_tag: Counter[str] = Counter()
+        """These three have the bytes that are not in the log yet."""
+        self._has_traffic = asyncio.Event()
+
+    def start(self, task: Task, *, resumes: bool) -> None:
+        """Count a download that is added to aria2 now. `resumes`: it has partial data, which was counted before."""
+        if not task.source:
+            self._tasks[task.id] = task
+            self._seen[task.id] = Download(gid=task.id, status="waiting")
+            (self._resumed.add if resumes else self._resumed.discard)(task.id)
+
+    def observe(self, downloads: Mapping[str, Download]) -> None:
+        """Count the progress of aria2's downloads since the last call."""
+        now = self._clock.monotonic()
+        self._tasks = {gid: task for gid, task in self._tasks.items() if gid in downloads}
+        self._resumed &= self._tasks.keys()
+        for gid, task in self._tasks.items():
+            before, download = self._seen[gid], downloads[gid]
+            self._uploaded += round(download.upload_speed * (now - self._seen_at))
+            reads_partial_data = gid in self._resumed and (not before.completed or before.total != download.total)
+            if not reads_partial_data and (count := download.completed - before.completed) > 0:
+                self._downloaded += count
+                self._by_tag.update({f"{key}={value}": count for key, value in task.spec.tags.items()})
+        self._seen, self._seen_at = {gid: downloads[gid] for gid in self._tasks}, now
+        if self._downloaded or self._uploaded:
+            self._has_traffic.set()
+
+    def cap_problem(self) -> str:
+        """Return a message if this node's uplink has reached its data cap, else an empty string."""
+        table = self._replica.table
+        me = table.members.get(self._replica.node_id)
+        if me is None or not (cap := cap_of(table.settings.data_cap, uplink_of(me))):
+            return ""
+        used, resets_on = self._this_month()
+        if used[uplink_of(me)] + self._downloaded + self._uploaded < cap:
+            return ""
+        return message("health.data_cap", size=format_size(cap), day=resets_on.isoformat())
+
+    def statistics(self) -> StatisticsResource:
+        table = self._replica.table
+        used, resets_on = self._this_month()
+        nodes: dict[str, list[str]] = {}
+        for member in table.members.values():
+            if not member.witness:
+                nodes.setdefault(uplink_of(member), []).append(member.name)
+        uplinks = [
+            UplinkResource(name=name, nodes=sorted(names), used=used[name], cap=cap_of(table.settings.data_cap, name))
+            for name, names in sorted(nodes.items())
+        ]
+        return StatisticsResource(
+            today=self._today(), resets_on=resets_on, uplinks=uplinks, days=[*table.usage.values()]
+        )
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await self._has_traffic.wait()
+            self._has_traffic.clear()
+            with suppress(AriaClusterError):  # the counts are kept for the next attempt
+                await self.record()
+            await asyncio.sleep(RECORD_INTERVAL_S)
+
+    async def record(self) -> None:
+        """Add the counts to the cluster's statistics."""
+        me = self._replica.table.members.get(self._replica.node_id)
+        downloaded, uploaded, by_tag = self._downloaded, self._uploaded, self._by_tag.copy()
+        if me is None or not (downloaded or uploaded):
+            return
+        usage = DayUsage(
+            day=self._today().isoformat(),
+            nodes={me.name: downloaded},
+            tags=add_counts({}, by_tag),
+            uplinks={uplink_of(me): downloaded + uploaded},
+        )
+        with suppress(UnknownOutcome):  # another attempt might count them twice
+            await self._replica.change(RecordUsage(usage))
+        self._downloaded -= downloaded
+        self._uploaded -= uploaded
+        self._by_tag -= by_tag
+
+    def _today(self) -> date:
+        return local_time(self._clock.now(), self._replica.table.settings.time_zone).date()
+
+    def _this_month(self) -> tuple[Counter[str], date]:
+        """Return the bytes of each uplink since the last reset of the data caps, and the date of the next one."""
+        table = self._replica.table
+        first, following = billing_month(self._today(), table.settings.data_cap_day)
+        return used_since(table.usage.values(), first.isoformat()), following
+
+
+def billing_month(today: date, first_day: int) -> tuple[date, date]:
+    """Return the first day of the current month and of the next one, for months that begin on `first_day`."""
+    shift = timedelta(days=min(max(first_day, 1), 28) - 1)
+    first = (today - shift).replace(day=1)
+    return first + shift, (first + timedelta(days=31)).replace(day=1) + shift

@@ -1,0 +1,170 @@
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from ariacluster.domain.history import Kind
+from ariacluster.domain.member import StatusReport
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster_node.cluster.lost_members import LostNodeMonitor
+from ariacluster_node.scheduler import loop as leader_module
+from ariacluster_node.state.commands import UpdateSettings
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support.fake_site import FakeSite, SiteNode, until
+
+TIMEOUT, FORGET = 20.0, 100.0
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_module, "MEMBER_CHECK_INTERVAL_S", 0.002)
+
+
+class Looks:
+    """Counts a node's checks for lost members."""
+
+    def __init__(self, node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.count = 0
+        real = node.node_status.views
+
+        def views() -> object:
+            self.count += 1
+            return real()
+
+        monkeypatch.setattr(node.node_status, "views", views)
+
+
+def monitor(site: FakeSite, node: SiteNode) -> LostNodeMonitor:
+    return LostNodeMonitor(node.replica, node.node_status, site.clock, node_timeout=TIMEOUT, forget_after=FORGET)
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[FakeSite]:
+    """Three voters with leader `a`, each checking for lost members."""
+    site = FakeSite()
+    nodes = await site.up("abc")
+    send_reports(site, "abc")
+    nodes[0].node_status.set_leading(True)
+    async with background_tasks(*(monitor(site, node).run() for node in nodes)):
+        await until(lambda: led(site) == 1)
+        yield site
+
+
+def send_reports(site: FakeSite, names: str) -> None:
+    """Send reports from these nodes to the leader."""
+    for name in names:
+        site.leader().node_status.update(StatusReport(node=site.nodes[name].me.id))
+
+
+def led(site: FakeSite) -> int:
+    """Return the term of the latest recorded leader."""
+    return site.leader().replica.table.term
+
+
+def missed(site: FakeSite, name: str, *, at: str = "") -> int:
+    table = site.nodes[at].replica.table if at else site.leader().replica.table
+    return table.members[site.nodes[name].me.id].lost_since
+
+
+async def away(site: FakeSite, name: str, seconds: float) -> None:
+    """Keep all nodes reporting except `name`."""
+    site.clock.advance(seconds)
+    send_reports(site, "abc".replace(name, ""))
+
+
+async def looked(site: FakeSite, monkeypatch: pytest.MonkeyPatch, times: int = 3) -> None:
+    looks = Looks(site.leader(), monkeypatch)
+    await until(lambda: looks.count >= times)
+
+
+async def test_leader_marks_lost_and_returned_nodes(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    since = site.clock.now()
+    await away(site, "c", TIMEOUT)
+    await looked(site, monkeypatch)
+    assert missed(site, "c") == 0
+    await away(site, "c", 1)
+    await until(lambda: missed(site, "c", at="b") == since)
+    entries = site.consensus.last
+    await away(site, "c", 10)
+    await looked(site, monkeypatch)
+    assert site.consensus.last == entries, "once"
+    send_reports(site, "abc")
+    await until(lambda: missed(site, "c", at="b") == 0)
+    assert missed(site, "a") == missed(site, "b") == 0
+
+
+async def test_long_lost_node_is_removed(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    await away(site, "c", TIMEOUT + 1)
+    await until(lambda: missed(site, "c") > 0)
+    await away(site, "c", FORGET - TIMEOUT - 1)
+    await looked(site, monkeypatch)
+    gone = site.nodes["c"].me.id
+    assert gone in site.leader().replica.table.members
+    await away(site, "c", 0.1)
+    await until(lambda: gone not in site.nodes["b"].replica.table.members)
+
+
+async def test_clock_change_removes_nobody(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    entries = site.consensus.last
+    site.clock.jump(10**6)
+    await looked(site, monkeypatch)
+    assert site.consensus.last == entries
+
+
+async def test_follower_marks_nothing(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It gets no heartbeats, so it would consider healthy nodes lost."""
+    text: list[object] = []
+    for name in "bc":
+        monkeypatch.setattr(site.nodes[name].replica, "propose", text.append)
+        site.nodes[name].node_status.update(StatusReport(node=site.nodes["a"].me.id))
+        site.nodes[name].node_status.set_leading(True)
+    entries = site.consensus.last
+    await away(site, "", TIMEOUT + 1)
+    await looked(site, monkeypatch)
+    assert (text, site.consensus.last) == ([], entries)
+
+
+async def test_leader_without_lease_marks_nothing(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.consensus.leaseless.add(site.leader().me.id)
+    entries = site.consensus.last
+    await away(site, "c", TIMEOUT + 1)
+    looks = Looks(site.leader(), monkeypatch)
+    await asyncio.sleep(0.02)
+    assert (looks.count, site.consensus.last) == (0, entries)
+    site.consensus.leaseless.clear()
+    await until(lambda: missed(site, "c") > 0)
+
+
+async def test_next_leader_continues_counting(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ariacluster_node.cluster.lost_members.MIN_WATCHED_S", TIMEOUT)
+    since = site.clock.now()
+    await away(site, "c", TIMEOUT + 1)
+    await until(lambda: missed(site, "c", at="b") == since)
+    site.nodes["a"].node_status.set_leading(False)
+    site.consensus.lead(site.nodes["b"].me.id)
+    site.nodes["b"].node_status.set_leading(True)
+    send_reports(site, "ab")
+    await looked(site, monkeypatch)
+    assert led(site) == 2, "the leadership is recorded once"
+    assert [e.kind for e in site.nodes["c"].replica.table.history.entries].count(Kind.LEADER_ELECTED) == 2
+    assert missed(site, "c") == since, "a missing first report does not mean that it is back"
+    await away(site, "c", FORGET - TIMEOUT - 0.9)
+    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.table.members)
+
+
+async def test_changed_timeouts_apply_at_once(site: FakeSite) -> None:
+    await site.commit(UpdateSettings(ClusterSettings(node_timeout=6.0, forget_after=60.0)))
+    await away(site, "c", 6.1)
+    await until(lambda: missed(site, "c") > 0)
+    await away(site, "c", 60)
+    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.table.members)
+
+
+async def test_failed_mark_is_retried(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.consensus.full = True
+    since = site.clock.now()
+    await away(site, "c", TIMEOUT + 1)
+    await looked(site, monkeypatch)
+    assert missed(site, "c") == 0
+    site.consensus.full = False
+    await until(lambda: missed(site, "c") == since)

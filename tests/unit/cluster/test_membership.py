@@ -1,0 +1,458 @@
+import asyncio
+from collections.abc import Callable
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
+from ariacluster.domain.member import NodeLimits
+from ariacluster_node.cluster import bootstrap as bootstrap_module
+from ariacluster_node.cluster import membership as membership_module
+from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.node_info import JoinRequest, Membership
+from tests.support.fake_site import WELCOME, FakeSite, SiteNode, turns, until
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
+    monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
+    real = asyncio.sleep
+
+    async def short(seconds: float) -> None:
+        await real(min(seconds, 0.005))
+
+    monkeypatch.setattr(asyncio, "sleep", short)
+
+
+@pytest.fixture
+def site() -> FakeSite:
+    return FakeSite()
+
+
+@pytest.fixture
+def lan() -> FakeSite:
+    """With multicast."""
+    return FakeSite(multicast=True)
+
+
+def fresh(site: FakeSite, name: str, *invited_by: str) -> SiteNode:
+    return SiteNode(site, name, membership=None, invited_by=invited_by)
+
+
+async def announced(node: SiteNode) -> SiteNode:
+    assert node.discovery
+    await node.discovery.start(node.cluster.announcement())
+    return node
+
+
+def applicant(node: SiteNode, **changes: object) -> JoinRequest:
+    plain = JoinRequest(node_id=node.me.id, node_name=node.me.name, cluster_name="default", version="0.1.0")
+    return msgspec.structs.replace(plain, **changes)
+
+
+def asked(site: FakeSite, *calls: tuple[str, str]) -> Callable[[], bool]:
+    return lambda: set(calls) <= set(site.peers.calls)
+
+
+# -- bootstrap --------------------------------------------------------------------------------------------------
+
+
+async def test_new_node_without_discovery_creates_cluster(site: FakeSite) -> None:
+    node = fresh(site, "a")
+    membership = await node.bootstrap.run()
+    assert membership.cluster_name == "default"
+    assert membership.peers == {node.me.id: node.me.raft_address}
+    assert node.cluster.creates_log
+    assert len(bytes.fromhex(membership.key)) == 32
+    assert node.cluster.membership == membership
+    assert node.remembered == [membership], "saved before it is used"
+    assert (await fresh(site, "b").bootstrap.run()).key != membership.key
+
+
+async def test_saved_membership_is_kept(lan: FakeSite) -> None:
+    node = await announced(SiteNode(lan, "a"))
+    assert await node.bootstrap.run() == WELCOME
+    assert node.remembered == []
+    assert lan.peers.calls == []
+
+
+async def test_lone_node_creates_cluster(lan: FakeSite) -> None:
+    node = await announced(fresh(lan, "a"))
+    assert (await node.bootstrap.run()).peers == {node.me.id: node.me.raft_address}
+
+
+async def test_found_cluster_is_joined(lan: FakeSite) -> None:
+    member = await announced(SiteNode(lan, "m"))
+    node = await announced(fresh(lan, "a"))
+    membership = msgspec.structs.replace(
+        WELCOME, peers={member.me.id: member.me.raft_address}, api_addresses={member.me.id: member.api_address}
+    )
+    assert await node.bootstrap.run() == membership, "it learns the member's Raft address"
+    assert node.remembered == [membership]
+    assert not node.cluster.creates_log
+    assert lan.peers.calls == [("request_join", member.api_address)]
+
+
+async def test_cluster_of_another_name_is_not_joined(lan: FakeSite) -> None:
+    outsider = SiteNode(lan, "0")
+    outsider.cluster.cluster_name = "attic"
+    await announced(outsider)
+    node = await announced(fresh(lan, "a"))
+    assert (await node.bootstrap.run()).peers == {node.me.id: node.me.raft_address}
+    assert lan.peers.calls == []
+
+
+async def test_node_with_smallest_id_creates_cluster_and_others_wait(lan: FakeSite) -> None:
+    first, second = await announced(fresh(lan, "a")), await announced(fresh(lan, "b"))
+    waiting = asyncio.create_task(second.bootstrap.run())
+    await asyncio.sleep(0.02)
+    assert not waiting.done()
+    assert second.remembered == []
+    founded = await first.bootstrap.run()
+    assert first.discovery
+    await first.discovery.update(first.cluster.announcement())
+    assert founded.single_node
+    assert await asyncio.wait_for(waiting, 5) == msgspec.structs.replace(founded, single_node=False)
+    assert first.remembered[-1].single_node is False, "saved before the key is shared"
+    assert first.cluster.creates_log and not second.cluster.creates_log
+
+
+async def test_waiting_node_creates_cluster_when_the_other_leaves(lan: FakeSite) -> None:
+    first, second = await announced(fresh(lan, "a")), await announced(fresh(lan, "b"))
+    waiting = asyncio.create_task(second.bootstrap.run())
+    await turns()
+    assert not waiting.done()
+    assert first.discovery
+    await first.discovery.stop()
+    assert (await asyncio.wait_for(waiting, 5)).peers == {second.me.id: second.me.raft_address}
+
+
+async def test_refusing_node_is_skipped(lan: FakeSite) -> None:
+    one, two = await announced(SiteNode(lan, "m")), await announced(SiteNode(lan, "n"))
+    lan.peers.unreachable.add(one.api_address)
+    node = await announced(fresh(lan, "a"))
+    assert (await node.bootstrap.run()).peers == {two.me.id: two.me.raft_address}
+    assert lan.peers.calls == [("request_join", one.api_address), ("request_join", two.api_address)]
+
+
+async def test_invited_node_retries_until_admitted(site: FakeSite) -> None:
+    member = SiteNode(site, "m")
+    site.peers.unreachable.add(member.api_address)
+    node = fresh(site, "a", member.api_address)
+    joining = asyncio.create_task(node.bootstrap.run())
+    await until(lambda: site.peers.calls.count(("request_join", member.api_address)) >= 3)
+    assert not joining.done()
+    site.peers.unreachable.clear()
+    assert (await asyncio.wait_for(joining, 5)).key == WELCOME.key
+
+
+# -- registration -----------------------------------------------------------------------------------------------
+
+
+async def joined(site: FakeSite, name: str, *api_addresses: str) -> SiteNode:
+    """Return a new node that has been admitted and runs consensus."""
+    node = fresh(site, name, *api_addresses)
+    await node.bootstrap.run()
+    await node.join_log()
+    site.nodes[name] = node
+    return node
+
+
+async def test_joined_node_is_registered_as_learner(site: FakeSite) -> None:
+    [leader] = await site.up("m")
+    node = await joined(site, "a", leader.api_address)
+    await node.cluster.register()
+    assert site.consensus.voters == [leader.me.id], "voters are chosen elsewhere"
+    await site.settled()
+    assert leader.replica.table.members[node.me.id].name == "a"
+    assert node.replica.table.members[node.me.id].joined_at == site.clock.now()
+    assert site.peers.calls == [("request_join", leader.api_address)]
+
+
+async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> None:
+    """Drain state and limits survive a restart and don't trigger another registration."""
+    [leader] = await site.up("m")
+    node = await joined(site, "a", leader.api_address)
+    await node.cluster.register()
+    await leader.replica.propose([Drain(node.me.id, 0), SetNodeLimits(node.me.id, NodeLimits(slots=9))])
+    await site.settled()
+    known = leader.replica.table.members[node.me.id]
+    entries = len(leader.replica.table.recent_proposals)
+    async with asyncio.timeout(5):
+        await node.cluster.register()
+    await site.settled()
+    assert leader.replica.table.members[node.me.id] == known
+    assert len(leader.replica.table.recent_proposals) == entries, "nothing to register"
+
+
+async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
+    """Only members are made voters."""
+    [leader] = await site.up("m")
+    node = await joined(site, "a", leader.api_address)
+    site.consensus.full = True
+    registering = asyncio.create_task(node.cluster.register())
+    await until(lambda: node.noted == [WELCOME.cluster_id])
+    assert node.me.id not in leader.replica.table.members
+    site.consensus.full = False
+    await asyncio.wait_for(registering, 5)
+
+
+async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> None:
+    [leader] = await site.up("m")
+    node = fresh(site, "a", leader.api_address)
+    await node.bootstrap.run()
+    site.consensus.stuck.add(node.me.id)
+    await node.join_log()
+    registering = asyncio.create_task(node.cluster.register())
+    await turns()
+    assert node.noted == []
+    assert node.me.id not in leader.replica.table.members
+    site.consensus.stuck.clear()
+    site.consensus._settle()
+    await asyncio.wait_for(registering, 5)
+
+
+async def test_unregistered_node_registers_after_restart(site: FakeSite) -> None:
+    [leader] = await site.up("m")
+    back = SiteNode(
+        site, "a", membership=msgspec.structs.replace(WELCOME, peers={leader.me.id: leader.me.raft_address})
+    )
+    await back.bootstrap.run()
+    assert not back.cluster.creates_log
+    await back.join_log()
+    await asyncio.wait_for(back.cluster.register(), 5)
+    assert site.peers.calls == [], "a member sends no join request"
+
+
+async def test_node_registers_only_after_changes(site: FakeSite) -> None:
+    node = SiteNode(site, "a")
+    await node.join_log()
+    await node.cluster.register()
+    entries = len(site.consensus._log)
+    assert entries == 1
+    joined_at = node.replica.table.members[node.me.id].joined_at
+    site.clock.advance(60)
+    await node.cluster.register()
+    assert len(site.consensus._log) == entries
+    node.cluster.member = msgspec.structs.replace(node.me, slots=9)
+    await node.cluster.register()
+    assert len(site.consensus._log) == entries + 1
+    member = node.replica.table.members[node.me.id]
+    assert (member.slots, member.joined_at) == (9, joined_at)
+
+
+async def test_registration_waits_for_leader(site: FakeSite) -> None:
+    node = SiteNode(site, "a")
+    await node.join_log()
+    await turns()
+    site.consensus.depose()
+    registering = asyncio.create_task(node.cluster.register())
+    await turns()
+    assert not registering.done()
+    site.consensus.lead(node.me.id)
+    await asyncio.wait_for(registering, 5)
+
+
+# -- admission --------------------------------------------------------------------------------------------------
+
+
+async def test_node_without_cluster_admits_nobody(site: FakeSite) -> None:
+    with pytest.raises(NotReady):
+        await fresh(site, "a").cluster.admit(applicant(SiteNode(site, "b")))
+
+
+async def test_request_for_another_cluster_is_refused(site: FakeSite) -> None:
+    [node] = await site.up("m")
+    with pytest.raises(Conflict, match="--cluster default") as caught:
+        await node.cluster.admit(applicant(SiteNode(site, "a"), cluster_name="attic"))
+    assert caught.value.field == "cluster_name"
+
+
+async def test_known_member_id_is_refused(site: FakeSite) -> None:
+    """A member never asks to join, so this is a copy of its data folder, or the folder without its log."""
+    node, other = await site.up("mn")
+    for cloned in (node, other):
+        with pytest.raises(Conflict, match="copied") as caught:
+            await node.cluster.admit(applicant(cloned))
+        assert caught.value.field == "node_id"
+
+
+async def test_unregistered_node_may_ask_again(site: FakeSite) -> None:
+    [node] = await site.up("m")
+    other = fresh(site, "a", node.api_address)
+    assert await node.cluster.admit(applicant(other)) == await node.cluster.admit(applicant(other))
+
+
+async def test_copy_of_connected_learner_is_refused(site: FakeSite) -> None:
+    [node] = await site.up("m")
+    learner = await joined(site, "a", node.api_address)
+    await site.settled()
+    with pytest.raises(Conflict, match="copied"):
+        await node.cluster.admit(applicant(learner))
+
+
+async def test_copy_of_this_node_is_refused(site: FakeSite) -> None:
+    node = SiteNode(site, "m")
+    with pytest.raises(Conflict, match="copied"):
+        await node.cluster.admit(applicant(node))
+
+
+# -- peers and roles --------------------------------------------------------------------------------------------
+
+
+async def test_changed_peers_are_saved(site: FakeSite) -> None:
+    [leader] = await site.up("m")
+    async with background_tasks(leader.cluster.run()):
+        await until(lambda: len(leader.remembered) == 1)
+        assert leader.remembered[-1].peers == {leader.me.id: leader.me.raft_address}
+        node = await joined(site, "a", leader.api_address)
+        await node.cluster.register()
+        await until(lambda: len(leader.remembered) == 2)
+        await until(lambda: node.me.id in leader.replica.table.members)
+        site.consensus.voters.append(node.me.id)
+        site.consensus.depose()
+        site.consensus.lead(node.me.id)
+        await until(lambda: leader.replica.status is not None and leader.replica.status.leader == node.me.id)
+        await turns()
+    both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
+    api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
+    assert leader.remembered[-1] == msgspec.structs.replace(WELCOME, peers=both, api_addresses=api_addresses)
+    assert leader.cluster.membership == leader.remembered[-1], "the next node to join learns of all peers"
+    assert len(leader.remembered) == 2, "a new leader or voter is not saved"
+
+
+async def test_removed_peers_are_forgotten(site: FakeSite) -> None:
+    node, _, gone = await site.up("mna")
+    async with background_tasks(node.cluster.run()):
+        await until(lambda: bool(node.remembered) and gone.me.id in node.remembered[-1].peers)
+        await site.commit(Unregister(gone.me.id))
+        await until(lambda: gone.me.id not in node.remembered[-1].peers)
+
+
+async def test_last_consensus_address_is_saved(site: FakeSite) -> None:
+    node, other = await site.up("mn")
+    async with background_tasks(node.cluster.run()):
+        await until(lambda: bool(node.remembered) and other.me.id in node.remembered[-1].peers)
+        other.consensus._listens = "10.0.0.9:8001"
+        await until(lambda: node.remembered[-1].peers[other.me.id] == "10.0.0.9:8001")
+
+
+async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    [node] = await site.up("m")
+    failed_attempts = 0
+
+    async def full(_: Membership) -> None:
+        nonlocal failed_attempts
+        failed_attempts += 1
+        raise StartFailed("no room")
+
+    monkeypatch.setattr(node.memory, "save_membership", full)
+    async with background_tasks(node.cluster.run()):
+        await until(lambda: failed_attempts >= 2)
+
+
+async def test_nothing_is_saved_from_outdated_log(site: FakeSite) -> None:
+    [node] = await site.up("m")
+    node.consensus._ready = False
+    async with background_tasks(node.cluster.run()):
+        await asyncio.sleep(0.01)
+    assert node.remembered == []
+
+
+async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They come from the cluster state and from discovery. The latest change wins."""
+    node, other = await lan.up("mn")
+    learned: list[tuple[str, str]] = []
+    monkeypatch.setattr(
+        node.consensus, "set_address", lambda requested_by, where: learned.append((requested_by, where))
+    )
+    await announced(node)
+    outsider = SiteNode(lan, "z", membership=msgspec.structs.replace(WELCOME, cluster_id="d" * 16))
+    await announced(outsider)
+    async with background_tasks(node.cluster.run()):
+        await until(lambda: learned == [(other.me.id, "n:8001")])
+        moved = msgspec.structs.replace(other.cluster.announcement(), address="10.0.0.9", raft_port=9001)
+        lan.air.entries[other.me.id] = moved
+        await until(lambda: learned[1:] == [(other.me.id, "10.0.0.9:9001")])
+        lan.air.entries[other.me.id] = msgspec.structs.replace(moved, address="fd00::9")
+        await until(lambda: learned[2:] == [(other.me.id, "[fd00::9]:9001")])
+        await lan.commit(Register(msgspec.structs.replace(other.me, raft_address="10.0.0.10:8001")))
+        await until(lambda: learned[3:] == [(other.me.id, "10.0.0.10:8001")])
+        await asyncio.sleep(0.02)
+    assert len(learned) == 4, "no repeats, no own address, and no other cluster"
+
+
+async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> None:
+    node, other = await lan.up("mn")
+    await announced(node)
+    await node.cluster.register()
+    async with background_tasks(node.cluster.run()):
+        await asyncio.sleep(0.02)
+        assert node.cluster.announcement().address == "m"
+        node.address = "10.0.0.7"
+        await until(lambda: other.replica.table.members[node.me.id].raft_address == "10.0.0.7:8001")
+    assert other.replica.table.members[node.me.id].api_address == "10.0.0.7:8000"
+    assert lan.air.entries[node.me.id].address == "10.0.0.7"
+    assert node.cluster.membership and node.cluster.membership.peers[node.me.id] == "10.0.0.7:8001"
+
+
+async def test_failed_address_change_is_retried(site: FakeSite) -> None:
+    node, other = await site.up("mn")
+    await node.cluster.register()
+    site.consensus.full = True
+    async with background_tasks(node.cluster.run()):
+        node.address = "10.0.0.7"
+        await until(lambda: node.cluster.member.address == "10.0.0.7")
+        assert other.replica.table.members[node.me.id].address == "m"
+        site.consensus.full = False
+        await until(lambda: other.replica.table.members[node.me.id].address == "10.0.0.7")
+
+
+async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
+    node, _ = await site.up("mn")
+    await node.cluster.register()
+    async with background_tasks(node.cluster.run()):
+        await site.commit(Unregister(node.me.id))
+        await until(lambda: node.cluster._was_removed)
+        node.address = "10.0.0.7"
+        await until(lambda: node.cluster.member.address == "10.0.0.7")
+        await asyncio.sleep(0.02)
+    assert node.me.id not in node.replica.table.members
+    await node.cluster.register()
+    assert node.me.id in node.replica.table.members, "but when it is started again"
+
+
+async def test_leader_and_own_lead_are_known(site: FakeSite) -> None:
+    leader, follower = await site.up("mn")
+    assert leader.cluster.leader() == follower.cluster.leader() == leader.replica.table.members[leader.me.id]
+    assert leader.cluster.require_lead() == site.consensus.term
+    with pytest.raises(NoLeader):
+        follower.cluster.require_lead()
+    site.consensus.depose()
+    assert leader.cluster.leader() is None
+    with pytest.raises(NoLeader):
+        leader.cluster.require_lead()
+
+
+async def test_member_roles(site: FakeSite) -> None:
+    node, voter = await site.up("mn")
+    outsider = SiteNode(site, "z")
+    await site.commit(Register(outsider.me))
+    assert [node.cluster.role(requested_by.me) for requested_by in (node, voter, outsider)] == [
+        "leader",
+        "voter",
+        "learner",
+    ]
+    assert outsider.cluster.role(node.me) == "learner", "no higher role without consensus"
+    assert outsider.cluster.leader() is None
+
+
+async def test_announcement_names_cluster_once_joined(site: FakeSite) -> None:
+    node = fresh(site, "a")
+    assert node.cluster.announcement().cluster_id == ""
+    membership: Membership = await node.bootstrap.run()
+    received = node.cluster.announcement()
+    assert (received.cluster_id, received.cluster_name) == (membership.cluster_id, "default")
+    assert (received.node_id, received.api_address, received.raft_address) == (node.me.id, "a:8000", "a:8001")

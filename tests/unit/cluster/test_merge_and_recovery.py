@@ -1,0 +1,873 @@
+"""Cluster merge: which nodes move, when, and that no state is lost."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
+from ariacluster.domain.member import Member
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, TaskSpec
+from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster.protocol.requests import TaskCreate
+from ariacluster_node.cluster import merge_and_recovery as merge_module
+from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
+from ariacluster_node.cluster.node_state import PendingImport
+from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
+from ariacluster_node.state import log_codec
+from ariacluster_node.state import replica as replica_module
+from ariacluster_node.state.commands import (
+    Assign,
+    Command,
+    Complete,
+    Drain,
+    Fail,
+    ImportMember,
+    ImportTask,
+    MergeInto,
+    Proposal,
+    RecordMerge,
+    RecordUsage,
+    Refusal,
+    Register,
+    Remove,
+    Submit,
+    Undrain,
+    UpdateSettings,
+)
+from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.snapshot import take
+from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.node_info import JoinRequest, Membership
+from tests.support.fake_consensus import FakeCluster, FakeConsensus
+from tests.support.fake_site import SPEC, FakeSite, SiteNode, until
+
+T, U, V = "1" * 16, "2" * 16, "3" * 16
+ALONE, GROWN, THIRD = "a" * 16, "b" * 16, "c" * 16
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(merge_module, "POLL_INTERVAL_S", 0.002)
+    monkeypatch.setattr(merge_module, "RETRY_DELAY_S", 0.002)
+    monkeypatch.setattr(merge_module, "MERGE_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(replica_module, "RETRY_DELAY_S", 0.002)
+
+
+class World:
+    """A LAN with several clusters. `clusters` by id."""
+
+    def __init__(self) -> None:
+        self.site = FakeSite(multicast=True)
+        self.clock = self.site.clock
+        self.clusters: dict[str, FakeCluster] = {}
+
+    async def node(
+        self,
+        name: str,
+        cluster_id: str,
+        *,
+        single_node: bool = False,
+        created_at: int = 1,
+        was: str = "",
+        left: str = "",
+    ) -> SiteNode:
+        """Add an established node: registered, voting and announced. `left` is its previous cluster."""
+        kept = Membership(
+            cluster_id=cluster_id,
+            cluster_name="default",
+            key=cluster_id,
+            peers={name * 8: f"{name}:8001"},
+            created_at=created_at,
+            single_node=single_node,
+            recovered_from=was,
+            former={left: left} if left else {},
+        )
+        node = SiteNode(self.site, name, membership=kept)
+        await self.start(node)
+        self.clusters[cluster_id].voters.append(node.me.id)
+        self.clusters[cluster_id]._settle()
+        await node.cluster.register()
+        await self.announce(node)
+        return node
+
+    async def start(self, node: SiteNode) -> None:
+        """Join the node's cluster, as `main` does."""
+        assert node.cluster.membership
+        shared = self.clusters.setdefault(node.cluster.membership.cluster_id, FakeCluster())
+        node.consensus = FakeConsensus(node.replica, cluster=shared, me=node.me.id, listens=node.me.raft_address)
+        await node.consensus.start()
+        node.replica.attach(node.consensus)
+
+    async def stop(self, node: SiteNode) -> None:
+        node.replica.detach()
+        await node.consensus.stop()
+
+    async def announce(self, node: SiteNode) -> None:
+        assert node.discovery
+        await node.discovery.start(node.cluster.announcement())
+
+    async def lives(self, node: SiteNode) -> None:
+        """Run the loop of `main`, which moves from cluster to cluster."""
+        while True:
+            into = await node.cluster_merge.wait_for_merge()
+            await self.go(node, into)
+            await node.cluster.register()
+            await node.cluster_merge.import_state()
+            await self.announce(node)
+
+    async def go(self, node: SiteNode, into: Membership) -> None:
+        """Move the node to the other cluster."""
+        await self.stop(node)
+        await node.cluster_merge.switch_to(into)
+        await self.start(node)
+        shared = self.clusters[into.cluster_id]
+        if not shared.voters:
+            shared.voters.append(node.me.id)
+            shared._settle()
+
+    async def looks(self, node: SiteNode, monkeypatch: pytest.MonkeyPatch, times: int = 3) -> None:
+        """Wait for this many more checks of the node's `wait_for_merge`."""
+        count = 0
+        real = node.cluster_merge._find_target
+
+        async def merge_target() -> Membership | None:
+            nonlocal count
+            found = await real()
+            count += 1
+            return found
+
+        monkeypatch.setattr(node.cluster_merge, "_find_target", merge_target)
+        await until(lambda: count >= times)
+
+
+@pytest.fixture
+async def world() -> World:
+    return World()
+
+
+def leaving(node: SiteNode) -> "asyncio.Task[Membership]":
+    return asyncio.create_task(node.cluster_merge.wait_for_merge())
+
+
+async def ended(task: "asyncio.Task[Membership]") -> None:
+    task.cancel()
+    await asyncio.wait({task})
+
+
+def belongs(node: SiteNode) -> str:
+    assert node.cluster.membership
+    return node.cluster.membership.cluster_id
+
+
+def calls(world: World, what: str) -> list[str]:
+    return [endpoint for call, endpoint in world.site.peers.calls if call == what]
+
+
+def applicant(name: str, **changes: object) -> JoinRequest:
+    plain = JoinRequest(node_id=name * 8, node_name=name, cluster_name="default", version="0.1.0")
+    return msgspec.structs.replace(plain, **changes)
+
+
+# -- single-node clusters ---------------------------------------------------------------------------------------
+
+
+async def test_lone_node_joins_other_cluster_after_delay(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    grown = await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    wait_for_merge = leaving(alone)
+    await until(lambda: ("exchange_nodes", grown.api_address) in world.site.peers.calls)
+    world.clock.advance(MERGE_DELAY_S - 0.1)
+    await world.looks(alone, monkeypatch)
+    assert not wait_for_merge.done()
+    assert calls(world, "request_join") == []
+    world.clock.advance(0.2)
+    into = await asyncio.wait_for(wait_for_merge, 5)
+    assert (into.cluster_id, into.key) == (GROWN, GROWN)
+    assert belongs(alone) == ALONE, "it has not moved yet"
+    with pytest.raises(NotReady, match="merging into another"):
+        await alone.cluster.admit(applicant("x"))
+
+
+async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    old, young = (
+        await world.node("z", ALONE, single_node=True, created_at=1),
+        await world.node("a", GROWN, single_node=True, created_at=2),
+    )
+    stays, goes = leaving(old), leaving(young)
+    await until(lambda: ("exchange_nodes", old.api_address) in world.site.peers.calls)
+    world.clock.advance(MERGE_DELAY_S)
+    assert (await asyncio.wait_for(goes, 5)).cluster_id == ALONE
+    world.clock.advance(MERGE_DELAY_S * 9)
+    await world.looks(old, monkeypatch)
+    assert not stays.done()
+    assert not old.cluster.leaving
+    assert old.remembered[-1].single_node is False, "it admitted a node"
+    await ended(stays)
+
+
+async def test_node_that_admitted_another_stays(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    wait_for_merge = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    await alone.cluster._update_membership(single_node=False)
+    world.clock.advance(MERGE_DELAY_S * 2)
+    await world.looks(alone, monkeypatch)
+    assert not wait_for_merge.done()
+    assert calls(world, "request_join") == []
+    await ended(wait_for_merge)
+
+
+async def test_node_that_admits_another_while_joining_stays(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An admission that began before the move may still be waiting for the disk."""
+    await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    join_requests = 0
+    real = alone.cluster_merge._request_join
+
+    async def late(*args: object, **options: object) -> Membership | None:
+        nonlocal join_requests
+        join_requests += 1
+        assert alone.cluster.leaving, "no more nodes are admitted"
+        await alone.cluster._update_membership(single_node=False)
+        return await real(*args, **options)  # type: ignore[arg-type]
+
+    monkeypatch.setattr(alone.cluster_merge, "_request_join", late)
+    wait_for_merge = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    world.clock.advance(MERGE_DELAY_S)
+    await until(lambda: join_requests > 0)
+    await world.looks(alone, monkeypatch)
+    assert not wait_for_merge.done()
+    assert not alone.cluster.leaving, "it admits nodes again"
+    await alone.cluster.admit(applicant("x"))
+    assert join_requests == 1
+    await ended(wait_for_merge)
+
+
+async def test_refused_node_stays_and_retries(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    grown = await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    world.site.peers.unreachable.add(grown.api_address)
+    wait_for_merge = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    world.clock.advance(MERGE_DELAY_S)
+    await until(lambda: len(calls(world, "request_join")) >= 2)
+    await until(lambda: not alone.cluster.leaving)  # between two attempts
+    world.site.peers.unreachable.clear()
+    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN
+
+
+async def test_delay_ends_when_other_cluster_disappears(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    grown = await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    wait_for_merge = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    world.clock.advance(60)  # second-hand reports expire, so muting is enough
+    world.site.air.mute(grown.me.id)
+    await world.looks(alone, monkeypatch)
+    assert alone.cluster_merge._others_seen_at is None
+    world.site.air.unmute(grown.me.id)
+    await world.looks(alone, monkeypatch)
+    assert not wait_for_merge.done(), "it counts from the beginning"
+    await ended(wait_for_merge)
+
+
+async def test_lone_node_with_tasks_stays_and_the_other_joins(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This holds whatever the other node claims, because moving would hand over the tasks' secrets."""
+    await world.node("g", GROWN)
+    alone = await world.node("a", ALONE, single_node=True, created_at=9)
+    await alone.replica.change(Submit(T, SPEC))
+    await world.announce(alone)
+    stays = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    world.clock.advance(3600)
+    await world.looks(alone, monkeypatch)
+    assert not stays.done()
+    assert calls(world, "request_join") == []
+
+    empty = await world.node("b", THIRD, single_node=True, created_at=1)
+    world.site.air.mute("g" * 8)
+    goes = leaving(empty)
+    await until(lambda: ("exchange_nodes", alone.api_address) in world.site.peers.calls)
+    world.clock.advance(MERGE_DELAY_S)
+    assert (await asyncio.wait_for(goes, 5)).cluster_id == ALONE, "though it is the older one"
+    assert not stays.done()
+    await ended(stays)
+
+
+async def test_lone_node_queries_lan_regularly(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    alone = await world.node("a", ALONE, single_node=True)
+    assert alone.discovery
+    wait_for_merge = leaving(alone)
+    await world.looks(alone, monkeypatch)
+    assert alone.discovery.asked == 1
+    world.clock.advance(QUERY_INTERVAL_S)
+    await until(lambda: alone.discovery is not None and alone.discovery.asked == 2)
+    await ended(wait_for_merge)
+
+
+@pytest.mark.parametrize("grown_too", [True, False], ids=["two multi-node clusters", "a lone one is there"])
+async def test_larger_cluster_does_not_merge_by_itself(
+    world: World, monkeypatch: pytest.MonkeyPatch, grown_too: bool
+) -> None:
+    await world.node("g", GROWN, created_at=1, single_node=not grown_too)
+    own = await world.node("a", ALONE, created_at=9)
+    wait_for_merge = leaving(own)
+    await world.looks(own, monkeypatch)
+    world.clock.advance(3600)
+    await world.looks(own, monkeypatch)
+    assert not wait_for_merge.done()
+    assert calls(world, "request_join") == []
+    await own.cluster.admit(applicant("x"))
+    await ended(wait_for_merge)
+
+
+# -- dissolved, recovered ---------------------------------------------------------------------------------------
+
+
+async def test_merge_in_log_is_followed(world: World) -> None:
+    leader, follower = await world.node("a", ALONE), await world.node("b", ALONE)
+    both = leaving(leader), leaving(follower)
+    into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={})
+    await leader.replica.change(MergeInto(into))
+    assert list(await asyncio.wait_for(asyncio.gather(*both), 5)) == [into, into]
+
+
+async def test_leader_merges_into_recovered_cluster(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    heir = await world.node("h", GROWN, was=ALONE, left=ALONE)
+    leader, follower = await world.node("a", ALONE), await world.node("b", ALONE)
+    second = leaving(follower)
+    await world.looks(follower, monkeypatch)
+    assert leader.replica.table.successor is None, "the leader decides that"
+    assert calls(world, "request_join") == []
+    first = leaving(leader)
+    one, other = await asyncio.wait_for(asyncio.gather(first, second), 5)
+    assert one == other == leader.replica.table.successor
+    assert (one.cluster_id, one.recovered_from) == (GROWN, ALONE)
+    assert calls(world, "request_join") == [heir.api_address]
+
+
+@pytest.mark.parametrize("led", [True, False], ids=["with a leader", "without one"])
+@pytest.mark.parametrize("claim", ["recovered", "merged"])
+async def test_successor_without_proof_is_not_followed(
+    led: bool, claim: str, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It counts as an unrelated cluster, which a user can merge."""
+    outsider = await world.node("g", GROWN, was=ALONE if claim == "recovered" else "")
+    await outsider.replica.change(RecordMerge(ALONE))
+    own = await world.node("a", ALONE)
+    if not led:
+        world.clusters[ALONE].depose()
+    wait_for_merge = leaving(own)
+    for _ in range(3):
+        await world.looks(own, monkeypatch)
+        world.clock.advance(LEADERLESS_S)
+    await world.looks(own, monkeypatch)
+    assert not wait_for_merge.done()
+    assert own.replica.table.successor is None
+    assert bool(calls(world, "request_join")) == (claim == "recovered" or not led)
+    assert [received.node_name for received in own.cluster_merge.find_cluster(GROWN)] == ["g"]
+    await ended(wait_for_merge)
+
+
+async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster was recovered twice while this node was down."""
+    heir = await world.node("h", THIRD, left=ALONE)
+    into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, recovered_from=THIRD)
+    await world.go(heir, into)
+    await heir.cluster.register()
+    await heir.replica.change(RecordMerge(ALONE))
+    await world.announce(heir)
+    left = await world.node("a", ALONE)
+    world.clusters[ALONE].depose()
+    wait_for_merge = leaving(left)
+    await world.looks(left, monkeypatch)
+    world.clock.advance(LEADERLESS_S)
+    found = await asyncio.wait_for(wait_for_merge, 5)
+    assert (found.cluster_id, found.former, found.proof) == (GROWN, {}, ""), "the old keys are never sent"
+    await ended(wait_for_merge)
+
+
+async def test_node_without_leader_joins_merged_cluster(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    into = await world.node("g", GROWN, left=ALONE)
+    await into.replica.change(RecordMerge(ALONE))
+    left = await world.node("a", ALONE)
+    await left.cluster._update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
+    world.clusters[ALONE].depose()
+    wait_for_merge = leaving(left)
+    await world.looks(left, monkeypatch)
+    world.clock.advance(LEADERLESS_S - 0.1)
+    await world.looks(left, monkeypatch)
+    assert world.site.peers.calls == []
+    world.clock.advance(0.2)
+    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN
+    assert world.site.peers.calls == [("exchange_nodes", "b:8000"), ("request_join", into.api_address)], (
+        "the members first; not itself"
+    )
+
+
+async def test_node_without_leader_joins_recovered_cluster(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It finds the cluster only at the other member's last address."""
+    heir = await world.node("b", GROWN, was=ALONE, left=ALONE)
+    left = await world.node("a", ALONE)
+    world.site.air.mute(left.me.id)
+    await left.cluster._update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
+    world.clusters[ALONE].depose()
+    wait_for_merge = leaving(left)
+    await world.looks(left, monkeypatch)
+    world.clock.advance(LEADERLESS_S)
+    into = await asyncio.wait_for(wait_for_merge, 5)
+    assert (into.cluster_id, into.recovered_from) == (GROWN, ALONE)
+
+
+async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    grown = await world.node("g", GROWN)
+    left = await world.node("a", ALONE)
+    with pytest.raises(Conflict, match="cluster merge") as caught:
+        await grown.cluster.admit(applicant("a", from_cluster=ALONE, disconnected=True))
+    assert caught.value.field == "from_cluster"
+    world.clusters[ALONE].depose()
+    wait_for_merge = leaving(left)
+    await world.looks(left, monkeypatch)
+    for failed_attempts in (1, 2):
+        world.clock.advance(LEADERLESS_S)
+        await until(lambda: calls(world, "request_join") == [grown.api_address] * failed_attempts)  # noqa: B023
+        await world.looks(left, monkeypatch)
+    assert not wait_for_merge.done()
+    assert len(calls(world, "request_join")) == 2, "and not more often"
+    await ended(wait_for_merge)
+
+
+async def test_returning_leader_resets_search(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    await world.node("g", GROWN)
+    left = await world.node("a", ALONE)
+    wait_for_merge = leaving(left)
+    world.clusters[ALONE].depose()
+    await world.looks(left, monkeypatch)
+    world.clock.advance(LEADERLESS_S - 1)
+    world.clusters[ALONE].lead(left.me.id)
+    await world.looks(left, monkeypatch)
+    world.clusters[ALONE].depose()
+    await world.looks(left, monkeypatch)
+    world.clock.advance(2)
+    await world.looks(left, monkeypatch)
+    assert calls(world, "request_join") == []
+    await ended(wait_for_merge)
+
+
+async def test_leader_contacts_missing_voters(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may have recovered the cluster out of multicast range."""
+    leader = await world.node("a", ALONE)
+    world.clusters[ALONE].voters += ["b" * 8, "c" * 8]
+    await world.node("b", ALONE)
+    heir = await world.node("c", GROWN, was=ALONE, left=ALONE)
+    world.clusters[ALONE]._settle()
+    world.site.air.mute(leader.me.id)
+    assert leader.replica.is_active_leader
+    await leader.cluster._update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
+    wait_for_merge = leaving(leader)
+    assert (await asyncio.wait_for(wait_for_merge, 5)).recovered_from == ALONE
+    assert calls(world, "exchange_nodes") == [heir.api_address], "reachable voters are not contacted"
+
+
+# -- manual merge -----------------------------------------------------------------------------------------------
+
+
+async def test_two_clusters_merge(world: World) -> None:
+    grown = await world.node("g", GROWN)
+    leader, follower = await world.node("a", ALONE), await world.node("b", ALONE)
+    await grown.replica.change(Submit(U, SPEC))
+    await leader.replica.propose([Submit(T, SPEC), Assign(T, 1, follower.me.id, ""), Submit(V, SPEC), Remove(V)])
+    async with background_tasks(world.lives(leader), world.lives(follower)):
+        await until(lambda: follower.cluster_merge._target is not None)
+        await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3]), 5)
+        assert belongs(follower) == GROWN
+        await until(lambda: belongs(leader) == GROWN and leader.replica.import_done)
+        await until(lambda: set(leader.replica.table.members) == {"g" * 8, "a" * 8, "b" * 8})
+    table = grown.replica.table
+    assert list(table.tasks) == [U, T]
+    assert table.tasks[T].node == follower.me.id
+    assert (list(table.merged_clusters), list(table.removed_ids)) == ([ALONE], [V])
+    assert follower.memory.kept == leader.memory.kept == {}
+
+
+async def test_merge_needs_another_cluster(world: World) -> None:
+    own = await world.node("a", ALONE)
+    wait_for_merge = leaving(own)
+    await asyncio.sleep(0)
+    with pytest.raises(NotFound, match="No other cluster named 'default'") as caught:
+        await own.cluster_merge.merge("")
+    assert caught.value.field == "into"
+    one, two = await world.node("g", GROWN), await world.node("h", THIRD)
+    with pytest.raises(Conflict, match=f"{GROWN} and {THIRD}") as ambiguous:
+        await own.cluster_merge.merge("")
+    assert ambiguous.value.field == "into"
+    with pytest.raises(NotFound):
+        await own.cluster_merge.merge("d")
+    world.site.peers.unreachable |= {one.api_address, two.api_address}
+    with pytest.raises(Conflict, match="refused"):
+        await own.cluster_merge.merge(GROWN[:1])
+    assert own.replica.table.successor is None
+    assert not wait_for_merge.done()
+    await ended(wait_for_merge)
+
+
+async def test_merge_needs_own_cluster(world: World) -> None:
+    fresh = SiteNode(world.site, "f", membership=None)
+    with pytest.raises(NotReady):
+        await fresh.cluster_merge.merge("")
+
+
+async def test_slow_merge_is_reported(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(merge_module, "MERGE_TIMEOUT_S", 0.01)
+    own = await world.node("a", ALONE)
+    await world.node("g", GROWN)
+    wait_for_merge = leaving(own)
+    await asyncio.sleep(0)
+    with pytest.raises(NotReady, match="in progress"):
+        await own.cluster_merge.merge("")
+    assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN, "it continues anyway"
+    with pytest.raises((ClusterMerging, Conflict, NotReady)):
+        await own.cluster_merge.merge("")
+
+
+async def test_other_clusters_are_listed(world: World) -> None:
+    own = await world.node("a", ALONE)
+    for name, cluster in (("h", THIRD), ("g", GROWN), ("i", GROWN)):
+        await world.node(name, cluster)
+    await world.announce(await world.node("k", GROWN))  # now three members: it comes first
+    assert [[received.node_name for received in nodes] for nodes in own.cluster_merge.other_clusters()] == [
+        ["g", "i", "k"],
+        ["h"],
+    ]
+    assert [received.node_name for received in own.cluster_merge.find_cluster(THIRD)] == ["h"]
+
+
+async def test_recovery_needs_lost_majority(world: World) -> None:
+    own = await world.node("a", ALONE)
+    with pytest.raises(NotReady):
+        await own.cluster_merge.recover()
+    await own.replica.change(Submit(T, SPEC))
+    async with background_tasks(world.lives(own)):
+        await until(lambda: own.cluster_merge._target is not None)
+        with pytest.raises(Conflict, match="has a majority"):
+            await own.cluster_merge.recover()
+        world.clusters[ALONE].voters += ["x" * 8, "y" * 8]
+        world.clusters[ALONE]._settle()
+        await asyncio.wait_for(own.cluster_merge.recover(), 5)
+    now = own.cluster.membership
+    assert now and now.cluster_id != ALONE
+    assert (now.recovered_from, now.single_node, now.peers) == (ALONE, False, {own.me.id: own.me.raft_address})
+    assert now.key != ALONE
+    assert list(own.replica.table.tasks) == [T]
+    assert list(own.replica.table.merged_clusters) == [ALONE], "so that the others may come"
+
+
+# -- the move ---------------------------------------------------------------------------------------------------
+
+INTO = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, api_addresses={})
+
+
+async def test_state_is_saved_before_membership(world: World) -> None:
+    own = await world.node("a", ALONE)
+    await own.replica.change(Submit(T, SPEC))
+    own.memory.saved.clear()
+    await world.stop(own)
+    await own.cluster_merge.switch_to(INTO)
+    assert own.memory.saved == ["heritage", "membership", "tidy"]
+    assert own.cluster.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
+    assert (own.replica.table.tasks, own.replica.table.members, own.replica.import_done) == ({}, {}, False)
+    pending_import = own.memory.kept[GROWN]
+    assert (pending_import.source, pending_import.target) == (ALONE, GROWN)
+    assert list(log_codec.decode_snapshot(pending_import.chunks).tasks) == [T]
+
+
+async def test_node_killed_before_saving_membership_stays(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    own = await world.node("a", ALONE)
+    await own.replica.change(Submit(T, SPEC))
+
+    async def killed(_: Membership) -> None:
+        raise KeyError("killed")
+
+    monkeypatch.setattr(own.cluster, "save_membership", killed)
+    with pytest.raises(KeyError):
+        await own.cluster_merge.switch_to(INTO)
+    assert belongs(own) == ALONE
+    assert list(own.replica.table.tasks) == [T]
+    assert own.replica.import_done
+    await own.memory.tidy(ALONE)  # as at the next start
+    assert own.memory.kept == {}
+    entries = world.clusters[ALONE].last
+    await own.cluster_merge.import_state()
+    assert world.clusters[ALONE].last == entries
+
+
+async def test_node_killed_during_second_move_keeps_first_import(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    own = await world.node("a", ALONE)
+    await own.memory.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
+
+    async def killed(_: Membership) -> None:
+        raise KeyError("killed")
+
+    monkeypatch.setattr(own.cluster, "save_membership", killed)
+    with pytest.raises(KeyError):
+        await own.cluster_merge.switch_to(INTO)
+    await own.memory.tidy(ALONE)
+    await own.cluster_merge.import_state()
+    assert list(own.replica.table.tasks) == [U]
+
+
+# -- importing state --------------------------------------------------------------------------------------------
+
+
+def table_of(*commands: Command) -> ClusterState:
+    table = ClusterState()
+    outcomes = table.apply(Proposal(id="old", at=5, node="a", commands=commands)).outcomes
+    assert set(outcomes) <= {None}
+    return table
+
+
+def packed(of: str, into: str, *commands: Command, table: ClusterState | None = None) -> PendingImport:
+    chunks = list(log_codec.encode_snapshot(take(table or table_of(*commands))))
+    return PendingImport(source=of, target=into, chunks=chunks)
+
+
+def logged_commands(world: World, cluster: str) -> list[Command]:
+    """Every command in that cluster's log."""
+    return [c for payload in world.clusters[cluster]._log for c in log_codec.decode_proposal(payload).commands]
+
+
+BOB = Member(id="b" * 8, name="b", address="b", port=8000, raft_address="b:8001")
+
+
+@pytest.fixture
+async def arriving(world: World) -> SiteNode:
+    """A node that has joined the cluster GROWN and is registered there."""
+    node = await world.node("a", GROWN)
+    node.replica.import_done = False
+    return node
+
+
+async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(merge_module, "CHUNK_SIZE", 2)
+    rows = [Submit(f"{n:016x}", SPEC) for n in range(9)]
+    given = Assign(rows[3].task, 1, BOB.id, "there")
+    old: list[Command] = [Register(BOB), *rows, given, Remove(rows[0].task), RecordMerge(THIRD)]
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, *old)
+    before = len(logged_commands(world, GROWN))
+    await arriving.cluster_merge.import_state()
+    table = arriving.replica.table
+    assert list(table.tasks) == [row.task for row in rows[1:]], "in their order"
+    assert table.tasks[rows[3].task].assigned_to == BOB.id
+    assert (BOB.id in table.members, list(table.removed_ids)) == (True, [rows[0].task])
+    assert list(table.merged_clusters) == [ALONE, THIRD]
+    commands = logged_commands(world, GROWN)[before:]
+    assert isinstance(commands[0], ImportMember), "no task names an unknown node"
+    assert commands[-2:] == [RecordMerge(THIRD), RecordMerge(ALONE)]
+    assert arriving.memory.kept == {}
+    assert arriving.replica.import_done
+    assert arriving.cluster_merge._merged.is_set()
+
+
+async def test_node_without_import_is_done_at_once(world: World, arriving: SiteNode) -> None:
+    arriving.memory.kept[THIRD] = packed(ALONE, THIRD, Submit(T, SPEC))  # never got there
+    before = world.clusters[GROWN].last
+    await arriving.cluster_merge.import_state()
+    assert world.clusters[GROWN].last == before
+    assert arriving.replica.import_done
+    assert arriving.cluster_merge._merged.is_set()
+
+
+async def test_import_is_retried_until_complete(world: World, arriving: SiteNode) -> None:
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Submit(T, SPEC))
+    world.clusters[GROWN].full = True
+    unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
+    await asyncio.sleep(0.01)
+    assert not unpacking.done()
+    assert not arriving.replica.import_done
+    assert arriving.memory.kept, "a crash now loses nothing"
+    world.clusters[GROWN].full = False
+    await asyncio.wait_for(unpacking, 5)
+    assert list(arriving.replica.table.tasks) == [T]
+    assert arriving.memory.kept == {}
+
+
+async def test_state_imported_by_another_member_is_skipped(world: World, arriving: SiteNode) -> None:
+    """All members of a closed cluster have the same state."""
+    closed = table_of(Submit(T, SPEC), MergeInto(INTO))
+    await arriving.replica.propose([RecordMerge(ALONE, complete=True)])
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, table=closed)
+    before = world.clusters[GROWN].last
+    await arriving.cluster_merge.import_state()
+    assert world.clusters[GROWN].last == before
+    assert arriving.memory.kept == {}
+    assert arriving.replica.import_done
+
+
+@pytest.mark.parametrize(
+    ("closed", "merged_clusters"),
+    [(True, None), (False, RecordMerge(ALONE, complete=True)), (True, RecordMerge(ALONE))],
+    ids=["the first", "an open one", "only a survivor's state was imported"],
+)
+async def test_state_is_imported_unless_merged_before(
+    world: World, arriving: SiteNode, closed: bool, merged_clusters: RecordMerge | None
+) -> None:
+    """A closed state is imported once. Otherwise every member imports its own, because they may differ."""
+    table = table_of(Submit(T, SPEC), *((MergeInto(INTO),) if closed else ()))
+    if merged_clusters:
+        await arriving.replica.propose([merged_clusters])
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, table=table)
+    await arriving.cluster_merge.import_state()
+    assert list(arriving.replica.table.tasks) == [T]
+
+
+async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode) -> None:
+    for _ in range(2):  # killed before the saved state was removed
+        arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Register(BOB), Submit(T, SPEC), Submit(U, SPEC), Remove(U))
+        await arriving.cluster_merge.import_state()
+    table = arriving.replica.table
+    assert (list(table.tasks), list(table.removed_ids), list(table.merged_clusters)) == ([T], [U], [ALONE])
+    assert table.next_seq == 2
+
+
+async def test_unfinished_import_moves_along(world: World) -> None:
+    own = await world.node("a", ALONE)
+    await own.replica.change(Submit(T, SPEC))
+    own.memory.kept[ALONE] = packed(THIRD, ALONE, Register(BOB), Submit(U, SPEC), Submit(V, SPEC), Remove(V))
+    await world.go(own, INTO)
+    assert list(own.memory.kept) == [GROWN]
+    await own.cluster.register()
+    await own.cluster_merge.import_state()
+    table = own.replica.table
+    assert list(table.tasks) == [T, U]
+    assert (list(table.merged_clusters), list(table.removed_ids), BOB.id in table.members) == (
+        [ALONE, THIRD],
+        [V],
+        True,
+    )
+
+
+async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -> None:
+    """Another member has imported the closed state, but this node still has data from an earlier merge."""
+    own, other = await world.node("a", ALONE), await world.node("b", ALONE)
+    await own.replica.change(Submit(T, SPEC))
+    own.memory.kept[ALONE] = packed(THIRD, ALONE, Submit(U, SPEC))
+    grown = await world.node("g", GROWN)
+    into = await grown.cluster.admit(applicant("b", from_cluster=ALONE))
+    await own.replica.change(MergeInto(into))
+    await until(lambda: other.replica.table.successor is not None)
+    for node in (other, own):
+        await world.go(node, into)
+        await node.cluster.register()
+        await node.cluster_merge.import_state()
+    assert list(grown.replica.table.tasks) == [T, U]
+    assert set(grown.replica.table.merged_clusters) == {ALONE, THIRD}
+
+
+async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
+    """The target cluster is merging too, so the state must move on with the node."""
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Submit(T, SPEC))
+    third = await world.node("h", THIRD)
+    into = await third.cluster.admit(applicant("a", from_cluster=GROWN))
+    await arriving.replica.change(MergeInto(into))
+    unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
+    await asyncio.sleep(0.02)
+    unpacking.cancel()
+    await asyncio.wait({unpacking})
+    await world.go(arriving, into)
+    await arriving.cluster.register()
+    await arriving.cluster_merge.import_state()
+    assert list(third.replica.table.tasks) == [T]
+
+
+LONG = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 4000)}",))
+RESULT = Result(total_bytes=1, file_count=MAX_FILES, files=tuple(FileEntry(f"{n}" * 30, 1) for n in range(MAX_FILES)))
+
+
+async def test_too_large_row_is_imported_without_history(world: World, arriving: SiteNode) -> None:
+    old = (Register(BOB), Submit(T, SPEC), Submit(U, LONG), Assign(U, 1, BOB.id, ""), Complete(U, 1, RESULT))
+    pending_import = packed(ALONE, GROWN, *old)
+    row = log_codec.decode_snapshot(pending_import.chunks).tasks[U]
+    assert len(msgspec.msgpack.encode(ImportTask(row))) > MAX_PROPOSAL_BYTES
+    arriving.memory.kept[GROWN] = pending_import
+    await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
+    there = arriving.replica.table.tasks
+    assert list(there) == [T, U]
+    assert there[U].spec == LONG
+    assert there[U].result == msgspec.structs.replace(RESULT, files=())
+
+
+async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> None:
+    """A task's spec can fill a log entry, and the full task is even larger."""
+    spec = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 200)}",))
+    hopeless = Fail(U, 1, FailureKind.LINK, 3, "It is gone. " * 30, 0.5)
+    old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), hopeless, Submit(V, SPEC))
+    [outcome] = await arriving.replica.propose([Submit("4" * 16, spec)])
+    assert not isinstance(outcome, Refusal), "such a task may be there"
+    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, *old)
+    failed_attempts = 0
+    real = arriving.replica.propose
+
+    async def propose(commands: list[Command]) -> object:
+        nonlocal failed_attempts
+        failed_attempts += 1
+        assert failed_attempts < 50, "it tries for ever, and nothing else on the loop can run"
+        return await real(commands)
+
+    arriving.replica.propose = propose  # type: ignore[method-assign,assignment]
+    await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
+    assert {T, V} <= set(arriving.replica.table.tasks)
+    assert arriving.replica.import_done
+
+
+async def test_secrets_are_encrypted_for_new_cluster(world: World) -> None:
+    """Each cluster has its own key, and only the new one decrypts imported secrets."""
+    node, other = await world.node("m", ALONE), await world.node("n", GROWN)
+    create = TaskCreate(url="http://ada:s3cret@origin/f", headers=["Cookie: s3cret"], tags={"no": "node"})
+    spec = (await node.submit(create, None)).id
+    before = node.task(spec).spec
+    into = other.cluster.membership
+    assert into
+    await world.go(node, into)
+    await node.cluster_merge.import_state()
+    await until(lambda: spec in other.replica.table.tasks)
+    there = other.task(spec).spec
+    assert there != before and "s3cret" not in repr(there)
+    for member in (node, other):
+        opened = member.secrets.decrypt(there)
+        assert (opened.urls, opened.headers) == (("http://ada:s3cret@origin/f",), ("Cookie: s3cret",))
+    with pytest.raises(InvalidInput, match="another cluster"):
+        other.secrets.decrypt(before)
+
+
+async def test_idempotency_key_returns_its_task_after_a_merge(world: World) -> None:
+    alone, other = await world.node("a", ALONE), await world.node("b", GROWN)
+    create = TaskCreate(url="http://me:secret@origin/a.iso", force=True)
+    task = await alone.submit(create, "key")
+    async with background_tasks(world.lives(alone)):
+        await asyncio.sleep(0)
+        await alone.cluster_merge.merge(GROWN)
+    assert (await other.submit(create, "key")).id == task.id
+
+
+async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> None:
+    alone, other = await world.node("a", ALONE), await world.node("b", GROWN)
+    usage = DayUsage(day="2026-01-01", nodes={"a": 5})
+    settings = ClusterSettings(slots=1, max_attempts=9, notify=alone.secrets.encrypt_url("ntfy://topic"))
+    await alone.replica.propose([UpdateSettings(settings), Drain(alone.me.id, 7), RecordUsage(usage)])
+    await other.replica.change(UpdateSettings(ClusterSettings(slots=2)))
+    late_import = list(export_commands(alone.replica.table, ALONE))
+    async with background_tasks(world.lives(alone)):
+        await asyncio.sleep(0)
+        await alone.cluster_merge.merge(GROWN)
+    table = other.replica.table
+    assert (table.settings.slots, table.settings.max_attempts, table.members[alone.me.id].drain_until) == (2, 9, 7)
+    assert other.secrets.decrypt_url(table.settings.notify) == "ntfy://topic"
+
+    await other.replica.propose([UpdateSettings(ClusterSettings()), Undrain(alone.me.id), *late_import])
+    assert (table.settings, table.members[alone.me.id].drain_until) == (ClusterSettings(), None)
+    assert table.usage == {usage.day: usage}

@@ -1,0 +1,104 @@
+"""History queries and subscriptions."""
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.history import Entry, Kind
+from ariacluster_node.state import replica
+from ariacluster_node.state.commands import Assign, RecordLeader, Submit
+from tests.support.fake_site import SPEC, FakeSite, SiteNode
+
+A, B = "a" * 16, "b" * 16
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("mn")
+    return site
+
+
+@pytest.fixture
+def node(site: FakeSite) -> SiteNode:
+    return site.nodes["n"]
+
+
+async def test_entries_are_newest_first_and_filtered(site: FakeSite, node: SiteNode) -> None:
+    await site.commit(Submit(A, SPEC), Submit(B, SPEC))
+    await site.commit(Assign(A, 1, node.me.id, "n: free"), Assign(B, 1, site.nodes["m"].me.id, "m: free"))
+    ask = node.services.history.query
+    whole = ask()
+    assert [entry.seq for entry in whole] == [6, 5, 4, 3, 2, 1]
+    assert [entry.kind for entry in ask(limit=1)] == ["task_assigned"]
+    assert [entry.seq for entry in ask(before=4, limit=2)] == [3, 2]
+    assert ask(before=1) == [] and ask(before=99) == whole
+    assert [entry.seq for entry in ask(task=A)] == [5, 3]
+    assert [entry.seq for entry in ask(task="b")] == [6, 4]
+    assert [entry.seq for entry in ask(node="n")] == [entry.seq for entry in ask(node=node.me.id)] == [5, 2]
+    assert [entry.seq for entry in ask(kinds=["node_joined"])] == [2, 1]
+    with pytest.raises(InvalidInput, match="task_submitted") as caught:
+        ask(kinds=["node_joined", "nonsense"])
+    assert caught.value.field == "kind"
+    assert site.nodes["m"].services.history.query() == whole, "the same on every node"
+
+
+async def test_reader_gets_later_entries_or_learns_of_gap(site: FakeSite, node: SiteNode) -> None:
+    history_service = node.services.history
+    assert history_service.newest == 2
+    assert [entry.seq for entry in history_service.since(1) or ()] == [2]
+    assert (history_service.since(2), history_service.since(3), history_service.since(-1)) == ([], None, None)
+    node.replica.table.history.entries.popleft()
+    assert history_service.since(0) is None
+
+
+async def test_new_entries_are_passed_once(site: FakeSite, node: SiteNode) -> None:
+    known: list[Entry] = []
+    end = node.services.history.watch(known.extend)
+    await site.commit(Submit(A, SPEC))
+    await site.commit(RecordLeader(node.me.id, 0))
+    assert [entry.kind for entry in known] == [Kind.TASK_SUBMITTED]
+    await site.commit(RecordLeader(node.me.id, 3))
+    assert [entry.seq for entry in known] == [3, 4]
+    end()
+    await site.commit(RecordLeader(node.me.id, 4))
+    assert len(known) == 2
+
+
+async def test_missed_entries_follow_after_snapshot(site: FakeSite, node: SiteNode) -> None:
+    await site.commit(Submit(A, SPEC))
+    known: list[Entry] = []
+    node.services.history.watch(known.extend)
+    leader = site.nodes["m"].replica
+    for term in range(1, 4):
+        await site.leader().replica.propose([RecordLeader(node.me.id, term)])
+    await site.settled()
+    before = len(known)
+    node.replica.load(site.nodes["m"].replica.snapshot()())()
+    assert len(known) == before, "nothing that it knew already"
+    late = FakeSite()
+    [other] = await late.up("x")
+    received: list[Entry] = []
+    other.services.history.watch(received.extend)
+    other.replica.load(leader.snapshot()())()
+    assert [entry.seq for entry in received] == [2, 3, 4, 5, 6], "only newer entries"
+    other.replica.clear()
+    assert len(received) == 5, "another cluster's history starts over"
+
+
+async def test_entry_names_client(site: FakeSite, node: SiteNode) -> None:
+    token = replica.CLIENT.set("192.0.2.9")
+    await node.replica.change(Submit(A, SPEC))
+    replica.CLIENT.reset(token)
+    await node.replica.change(Submit(B, SPEC))
+    assert [entry.requested_by for entry in node.services.history.query(limit=2)] == ["", "192.0.2.9"]
+
+
+async def test_tasks_that_share_an_entry_each_have_a_history(site: FakeSite, node: SiteNode) -> None:
+    ids = [f"{number:016x}" for number in range(1, 10)]
+    await site.commit(*(Submit(one, replace(SPEC, out=one + "x" * 200)) for one in ids))
+    await site.commit(*(Assign(one, 1, node.me.id, "n: free") for one in ids[::2]))
+    assigned, submitted = node.services.history.query(task=ids[4])
+    assert (assigned.kind, assigned.task, assigned.count) == ("task_assigned", ids[4], 1)
+    assert submitted.task_name == f"{ids[4]}{'x' * 103}…"
+    assert [entry.kind for entry in node.services.history.query(task=ids[5])] == ["task_submitted"]

@@ -1,0 +1,48 @@
+"""Each target gets each event once."""
+
+import asyncio
+
+import pytest
+
+from ariacluster.protocol.requests import SettingsPatch
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.commands import MarkLost, Submit
+from tests.support.fake_site import SPEC, FakeSite
+
+HOOK, TOPIC = "https://example.org/secret-hook", "ntfy://secret-topic"
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    """Of three events, one is from before there were targets, and one is of another kind."""
+    site = FakeSite()
+    m, n = await site.up("mn")
+    await site.commit(MarkLost(m.me.id, 1))
+    await m.services.settings.change(SettingsPatch(notify=f"{HOOK} {TOPIC}"))
+    await site.commit(MarkLost(n.me.id, 1), Submit("a" * 16, SPEC))
+    return site
+
+
+async def test_two_leaders_send_an_event_once(site: FakeSite) -> None:
+    await asyncio.gather(*(node.services.notifications.send_pending() for node in site.nodes.values()))
+    assert site.notification_sender.sent == [(HOOK, "n is offline."), (TOPIC, "n is offline.")]
+
+
+async def test_next_leader_retries_only_the_target_that_failed(site: FakeSite) -> None:
+    m, n = site.nodes.values()
+    site.notification_sender.down = {HOOK}
+    assert not await m.services.notifications.send_pending()
+    await site.settled()
+    site.notification_sender.down = set()
+    n.replica.table = snapshot.restore(snapshot.parts(snapshot.take(n.replica.table)))
+    assert await n.services.notifications.send_pending()
+    assert [url for url, _ in site.notification_sender.sent] == [TOPIC, HOOK]
+
+
+async def test_hidden_target_can_be_kept(site: FakeSite) -> None:
+    services = site.leader().services
+    shown = services.settings.show().notify
+    assert "secret" not in shown + services.replica.table.settings.notify
+    await services.settings.change(SettingsPatch(notify=shown.split()[1]))
+    await services.notifications.send_pending()
+    assert [url for url, _ in site.notification_sender.sent] == [TOPIC]

@@ -1,0 +1,75 @@
+"""Links to shared files: what they open, and when they stop working."""
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+
+import pytest
+
+from ariacluster.domain.errors import Conflict, NotFound
+from ariacluster.domain.task import FileEntry, Result
+from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.state.commands import Assign, Complete, Remove, Submit
+from tests.support.fake_site import SPEC, FakeSite
+
+A, B = "a" * 16, "b" * 16
+FILES = Result(total_bytes=14, file_count=2, files=(FileEntry("f", 7), FileEntry("g", 7)))
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    [node, _] = await site.up("mn")
+    await site.commit(*(Submit(task, SPEC) for task in (A, B)))
+    await site.commit(*(Assign(task, 1, node.me.id, "") for task in (A, B)))
+    await site.commit(*(Complete(task, 1, FILES) for task in (A, B)))
+    return site
+
+
+async def test_link_works_on_every_node_until_it_expires(site: FakeSite) -> None:
+    here, there = site.nodes.values()
+    token, end = here.share_links.create(here.task(A), 2, 60)
+    assert end == (site.clock.now() // 1000 + 60) * 1000
+    assert there.share_links.resolve(token) == (there.task(A), 2)
+    site.clock.advance(61)
+    with pytest.raises(NotFound):
+        there.share_links.resolve(token)
+
+
+async def test_revoking_ends_all_links_of_one_task(site: FakeSite) -> None:
+    node = site.nodes["m"]
+    tokens = [node.share_links.create(node.task(task), 0, 3600)[0] for task in (A, A, B)]
+    await node.share_links.revoke(node.task(A))
+    for token in tokens[:2]:
+        with pytest.raises(NotFound, match="revoked"):
+            node.share_links.resolve(token)
+    assert node.share_links.resolve(tokens[2]).task.id == B
+    fresh, _ = node.share_links.create(node.task(A), 0, 3600)
+    assert node.share_links.resolve(fresh).task.id == A
+    await site.commit(Remove(B))
+    with pytest.raises(NotFound):
+        node.share_links.resolve(tokens[2])
+
+
+async def test_forged_links_are_refused(site: FakeSite) -> None:
+    node = site.nodes["m"]
+    token, _ = node.share_links.create(node.task(A), 1, 60)
+    data = urlsafe_b64decode(token + "=")
+    for position in range(len(data)):
+        forged = bytearray(data)
+        forged[position] ^= 1
+        with pytest.raises(NotFound):
+            node.share_links.resolve(urlsafe_b64encode(forged).decode().rstrip("="))
+    for text in ("", "x", token[:-4], token + "AAAA", "ä" * 43, "=" * 44, "A" * 43):
+        with pytest.raises(NotFound):
+            node.share_links.resolve(text)
+    other = ShareLinks(node.replica, site.clock, lambda: b"key of another cluster")
+    with pytest.raises(NotFound):
+        other.resolve(token)
+
+
+async def test_only_existing_files_are_shared(site: FakeSite) -> None:
+    node = site.nodes["m"]
+    with pytest.raises(NotFound, match="It has 2"):
+        node.share_links.create(node.task(A), 3, 60)
+    await site.commit(Submit("c" * 16, SPEC))
+    with pytest.raises(Conflict, match="not completed"):
+        node.share_links.create(node.task("c" * 16), 0, 60)

@@ -1,0 +1,98 @@
+"""Secrets are encrypted in the cluster state and decrypted only for use."""
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import InvalidInput, NotReady
+from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
+from ariacluster_node.state.commands import Assign
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.log_codec import encode_snapshot
+from ariacluster_node.state.snapshot import take
+from tests.support.fake_cipher import FakeCipher
+from tests.support.fake_site import FakeSite, SiteNode, until, working
+
+URL = "http://ada:s3cret-link@origin/file.bin"
+CREATE = TaskCreate(
+    url=URL, headers=["Cookie: s3cret-cookie"], options={"http-passwd": "s3cret-option", "http-user": "ada"}
+)
+SECRETS = (b"s3cret-link", b"s3cret-cookie", b"s3cret-option")
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("ab")
+    return site
+
+
+@pytest.fixture
+def node(site: FakeSite) -> SiteNode:
+    return site.nodes["b"]
+
+
+def written(node: SiteNode) -> bytes:
+    """Return all bytes that the state would write to disk or send to another node."""
+    table = node.replica.table
+    return b"".join(encode_snapshot(take(table))) + repr(table.tasks).encode()
+
+
+async def test_secrets_are_encrypted_in_table(site: FakeSite, node: SiteNode) -> None:
+    proposed: list[bytes] = []
+    real = node.consensus.propose
+
+    async def propose(payload: bytes, *, timeout: float) -> None:
+        proposed.append(payload)
+        await real(payload, timeout=timeout)
+
+    node.consensus.propose = propose  # type: ignore[method-assign]
+    task = await node.submit(CREATE, "key")
+    assert (await node.submit(CREATE, "key")).id == task.id, "encryption is deterministic, so it is a repeat"
+    await node.tasks.edit(task.id, TaskPatch(headers=["Cookie: s3cret-cookie", "A: s3cret-cookie"], dir="x"))
+    await node.tasks.relink(task.id, RelinkRequest(url="http://bob:s3cret-link@origin/file.bin"))
+    for place in (b"".join(proposed), written(node), written(site.nodes["a"])):
+        assert len(place) > 100 and not any(secret in place for secret in SECRETS)
+    shown = msgspec.json.encode(await node.tasks.edit(task.id, TaskPatch(priority="high")))
+    assert not any(secret in shown for secret in SECRETS)
+    known = node.tasks.show(task.id)
+    assert known.secrets == ["password of the link", "header Cookie", "header A", "http-passwd"]
+    assert (known.url, known.options["http-passwd"]) == ("http://bob:***@origin/file.bin", "***")
+
+
+async def test_aria2_and_origin_receive_decrypted_secrets(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(CREATE, None)
+    await site.commit(Assign(task.id, 1, node.me.id, "why"))
+    async with working(node):
+        await until(lambda: task.id in node.downloader.jobs)
+    job = node.downloader.jobs[task.id]
+    assert (job.urls, list(job.headers)) == ((URL,), ["Cookie: s3cret-cookie"])
+    assert job.options["http-passwd"] == "s3cret-option"
+
+
+async def test_secret_of_another_cluster_is_refused(site: FakeSite, node: SiteNode) -> None:
+    plain = node.secrets.decrypt(node.submissions._spec(CREATE))
+    strange = CredentialStore(FakeCipher(), lambda: b"another cluster's key")
+    spec = strange.encrypt(plain)
+    with pytest.raises(InvalidInput, match="encrypted for another cluster"):
+        node.secrets.decrypt(spec)
+    own = msgspec.structs.replace(spec, headers=(), options={}, urls=("http://origin/f",))
+    assert node.secrets.decrypt(own) is own
+    with pytest.raises(NotReady):
+        CredentialStore(FakeCipher(), lambda: None).encrypt(plain)
+
+
+async def test_table_is_encrypted_for_new_cluster(node: SiteNode) -> None:
+    task = await node.submit(CREATE, None)
+    plain = await node.submit(TaskCreate(url="http://origin/plain"), None)
+    old, new = node._key() or b"", b"new key" * 4
+    there = node.secrets.reencrypt(take(node.replica.table), old, new)
+    assert there.tasks[plain.id] is node.replica.table.tasks[plain.id]
+    spec = CredentialStore(FakeCipher(), lambda: new).decrypt(there.tasks[task.id].spec)
+    assert spec.urls == (URL,) and spec.headers == ("Cookie: s3cret-cookie",)
+    assert there == node.secrets.reencrypt(take(node.replica.table), old, new), "so that all members import the same"
+    assert node.secrets.reencrypt(there, old, new).tasks == there.tasks, "undecryptable values are unchanged"
+
+
+async def test_secrets_too_large_when_encrypted_are_refused(node: SiteNode) -> None:
+    with pytest.raises(InvalidInput, match="24 KB"):
+        await node.submit(TaskCreate(url="http://o/f", headers=[f"H{n}: {'x' * 4000}" for n in range(5)]), None)

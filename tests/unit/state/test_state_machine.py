@@ -1,0 +1,493 @@
+"""Single commands on the state machine. Random sequences are in tests/properties."""
+
+from collections.abc import Callable
+
+import msgspec
+import pytest
+
+from ariacluster.domain.history import Kind
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.settings import ClusterSettings
+from ariacluster.domain.task import MAX_FAILURES, FailureKind, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster.messages import message, to_text
+from ariacluster_node.state import cluster_commands, file_commands, task_commands
+from ariacluster_node.state.commands import (
+    Assign,
+    Cancel,
+    Command,
+    Complete,
+    CompleteEarlier,
+    Drain,
+    DropLocation,
+    Edit,
+    Fail,
+    FilesDeleted,
+    HandoffDone,
+    ImportCluster,
+    ImportHistory,
+    ImportMember,
+    ImportRemovals,
+    ImportTask,
+    ImportUsage,
+    MarkLost,
+    MarkNotified,
+    MergeInto,
+    Move,
+    Pause,
+    Proposal,
+    RecordIncident,
+    RecordLeader,
+    RecordMerge,
+    RecordUsage,
+    Refusal,
+    Register,
+    Release,
+    ReleaseVote,
+    Relink,
+    Remove,
+    Resume,
+    Retry,
+    RevokeLinks,
+    RewindDeadlines,
+    SetFileInfo,
+    SetNodeLimits,
+    SetQueuePosition,
+    Start,
+    Submit,
+    Undrain,
+    Unregister,
+    UpdateSettings,
+    UseOrigin,
+    UseSpare,
+    Withdraw,
+)
+from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.snapshot import parts, restore, take
+from ariacluster_node.state.state_machine import (
+    DROP_BATCH,
+    MAX_REMEMBERED_PROPOSALS,
+    MAX_REMOVED_IDS,
+    ApplyResult,
+    ClusterState,
+)
+from ariacluster_node.system.node_info import Membership
+
+SPEC = TaskSpec(urls=("http://one/f",))
+RESULT = Result(total_bytes=7, file_count=1)
+INTO = Membership(cluster_id="d" * 16, cluster_name="default", key="ab", peers={})
+ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
+BOB = Member(id="b", name="bob", address="192.0.2.2", port=8000, raft_address="192.0.2.2:8002")
+
+
+class Played:
+    """A cluster state that numbers its proposals."""
+
+    def __init__(self, *commands: Command) -> None:
+        self.table = ClusterState()
+        self.count = 0
+        self.commit(Register(ANN), Submit("t", SPEC), *commands)
+
+    def commit(self, *commands: Command, at: int = 100) -> ApplyResult:
+        self.count += 1
+        return self.table.apply(Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+
+    def state(self) -> TaskState:
+        return self.table.tasks["t"].state
+
+
+FAIL = Fail("t", 1, FailureKind.ORIGIN, 2, "Timeout.", 0.5)
+HOPELESS = Fail("t", 1, FailureKind.LINK, 3, "Gone.", 0.5)
+GIVEN = Assign("t", 1, "a", "because")
+
+WAYS: dict[TaskState, tuple[Command, ...]] = {
+    TaskState.PENDING: (),
+    TaskState.QUEUED: (GIVEN,),
+    TaskState.DOWNLOADING: (GIVEN, Start("t", 1)),
+    TaskState.PAUSED: (GIVEN, Start("t", 1), Pause("t")),
+    TaskState.COMPLETED: (GIVEN, Complete("t", 1, RESULT)),
+    TaskState.FAILED: (GIVEN, HOPELESS),
+    TaskState.CANCELED: (GIVEN, Cancel("t")),
+}
+P, Q, D = TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING
+
+ILLEGAL = "invalid_transition"
+STALE = "stale_attempt"
+
+
+@pytest.mark.parametrize("state", TaskState)
+@pytest.mark.parametrize(
+    ("command", "target", "legal", "code"),
+    [
+        (SetFileInfo("t", 7, "v"), None, set(TaskState), ""),
+        (Assign("t", 2, "a", ""), Q, {P}, ILLEGAL),
+        (Move("t", 2, "b", ""), Q, {P, Q, D}, ILLEGAL),
+        (Move("t", 2, "b", "", only_if_idle=True), Q, {P, Q}, ILLEGAL),
+        (HandoffDone("t", 1), None, {Q, D}, STALE),
+        (Start("t", 1), D, {Q, D}, STALE),
+        (Complete("t", 1, RESULT), TaskState.COMPLETED, {Q, D, TaskState.PAUSED, TaskState.FAILED}, STALE),
+        (FAIL, P, {Q, D}, STALE),
+        (HOPELESS, TaskState.FAILED, {Q, D}, STALE),
+        (Release("t", 1, "Gone."), P, {Q, D}, STALE),
+        (Release("t", 1, "Held.", only_if_idle=True), P, {Q}, ILLEGAL),
+        (Withdraw("t", 1, "No tag."), P, {Q, D}, STALE),
+        (Pause("t"), TaskState.PAUSED, {P, Q, D}, ILLEGAL),
+        (Resume("t"), P, {TaskState.PAUSED}, ILLEGAL),
+        (Retry("t"), P, {TaskState.FAILED, TaskState.CANCELED}, ILLEGAL),
+        (Relink("t", ("http://two/f",)), P, {P, Q, D, TaskState.PAUSED, TaskState.FAILED}, ILLEGAL),
+        (SetQueuePosition("t", 5), None, {P, Q, D, TaskState.PAUSED}, ILLEGAL),
+        (Cancel("t"), TaskState.CANCELED, {P, Q, D, TaskState.PAUSED}, ILLEGAL),
+    ],
+    ids=lambda value: type(value).__name__ if isinstance(value, Command) else "",
+)
+def test_every_command_in_every_state(
+    state: TaskState, command: Command, target: TaskState | None, legal: set[TaskState], code: str
+) -> None:
+    """A `target` of None means that the state doesn't change."""
+    played = Played(Register(BOB), *WAYS[state])
+    assert played.state() is state
+    if state is P and isinstance(command, Assign | Move):
+        command = msgspec.structs.replace(command, attempt=1)  # there, the next attempt is the first
+    before = played.table.tasks["t"]
+    [outcome] = played.commit(command).outcomes
+    if state in legal:
+        assert outcome is None
+        assert played.state() is (target or state)
+    else:
+        assert isinstance(outcome, Refusal)
+        assert outcome.code == (STALE if isinstance(command, Release) and state is not D else code)
+        assert str(state) in outcome.detail
+        assert played.table.tasks["t"] is before
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        SetFileInfo("x", 7),
+        Assign("x", 1, "a", ""),
+        Move("x", 1, "a", ""),
+        HandoffDone("x", 1),
+        Start("x", 1),
+        Complete("x", 1, RESULT),
+        Release("x", 1, ""),
+        Relink("x", ()),
+        *(kind("x") for kind in (Pause, Resume, Retry, Cancel, Remove)),
+    ],
+    ids=lambda command: type(command).__name__,
+)
+def test_unknown_task_is_refused(command: Command) -> None:
+    assert Played().commit(command).outcomes == (Refusal("task_not_found", message("refused.no_task", id="x")),)
+
+
+@pytest.mark.parametrize("attempt", [0, 2, -1])
+@pytest.mark.parametrize(
+    "make_command",
+    [
+        lambda n: Start("t", n),
+        lambda n: HandoffDone("t", n),
+        lambda n: Release("t", n, ""),
+        lambda n: Complete("t", n, RESULT),
+        lambda n: msgspec.structs.replace(FAIL, attempt=n),
+    ],
+)
+def test_only_the_current_attempt_is_accepted(make_command: Callable[[int], Command], attempt: int) -> None:
+    [outcome] = Played(GIVEN).commit(make_command(attempt)).outcomes
+    expected = message("refused.attempt_over", attempt=attempt, id="t", state="queued", now=1)
+    assert outcome == Refusal(STALE, expected)
+
+
+@pytest.mark.parametrize("kind", [Assign, Move])
+def test_assignment_needs_a_member_and_the_next_attempt_number(kind: type[Assign | Move]) -> None:
+    played = Played()
+    for attempt in (0, 2, -1):
+        wrong = Refusal(STALE, message("refused.attempt", id="t", attempt=attempt, next=1))
+        assert played.commit(kind("t", attempt, "a", "")).outcomes == (wrong,)
+    assert played.commit(kind("t", 1, "z", "")).outcomes == (
+        Refusal("not_found", message("refused.no_node", node="z")),
+    )
+
+
+def test_refusal_lists_the_valid_actions() -> None:
+    [outcome] = Played().commit(Resume("t")).outcomes
+    assert isinstance(outcome, Refusal)
+    assert (outcome.code, to_text(outcome.detail)) == (ILLEGAL, "Task t is pending; resume requires paused.")
+    [outcome] = Played(*WAYS[TaskState.COMPLETED]).commit(Cancel("t")).outcomes
+    assert isinstance(outcome, Refusal)
+    assert to_text(outcome.detail).endswith("cancel requires pending, queued, downloading or paused.")
+
+
+def test_commands_of_a_proposal_apply_in_order_and_independently() -> None:
+    played = Played()
+    applied = played.commit(Start("t", 1), GIVEN, Start("t", 1), Start("t", 1), Resume("t"))
+    assert [outcome and outcome.code for outcome in applied.outcomes] == [STALE, None, None, None, ILLEGAL]
+    assert [
+        (change.before and change.before.state, change.after and change.after.state) for change in applied.changes
+    ] == [
+        (P, Q),
+        (Q, D),
+    ]
+
+
+def test_failed_attempt_is_recorded_and_retried_later() -> None:
+    played = Played(GIVEN)
+    played.commit(FAIL, at=5_000)
+    row = played.table.tasks["t"]
+    assert (row.state, row.node, row.attempt, row.failed_attempts) == (P, "a", 1, 1)
+    assert row.not_before == 7_000
+    assert [(f.attempt, f.node, f.at, f.code, f.message) for f in row.failures] == [(1, "a", 5_000, 2, "Timeout.")]
+    assert row.reason == "Timeout."
+
+
+def test_retry_forgets_the_failures_but_not_the_attempt() -> None:
+    played = Played(*WAYS[TaskState.FAILED])
+    assert played.table.tasks["t"].failed_attempts == 1
+    played.commit(Retry("t"))
+    row = played.table.tasks["t"]
+    assert (row.state, row.attempt, row.node, row.failed_attempts, row.failures, row.reason) == (P, 1, "a", 0, (), "")
+
+
+def test_only_the_newest_failures_are_kept_but_all_tries_are_counted() -> None:
+    played = Played(Submit("many", TaskSpec(urls=SPEC.urls, max_attempts=30)))
+    for attempt in range(1, 30):
+        fail = Fail("many", attempt, FailureKind.ORIGIN, 2, f"No {attempt}.", 0.5)
+        assert set(played.commit(Assign("many", attempt, "a", ""), fail).outcomes) == {None}
+        assert played.table.tasks["many"].state is P
+    row = played.table.tasks["many"]
+    assert len(row.failures) == MAX_FAILURES
+    assert [failure.attempt for failure in row.failures] == list(range(14, 30))
+    played.commit(Assign("many", 30, "a", ""), Fail("many", 30, FailureKind.ORIGIN, 2, "No 30.", 0.5))
+    row = played.table.tasks["many"]
+    assert to_text(row.reason) == "Failed 30 times. Last error: No 30."
+    assert row.state is TaskState.FAILED
+
+
+def test_removed_id_cannot_be_reused() -> None:
+    """A node may still have data of the old task and would mistake it for the new one's."""
+    played = Played(Remove("t"))
+    [outcome] = played.commit(Submit("t", SPEC)).outcomes
+    assert isinstance(outcome, Refusal)
+    assert outcome.code == "task_removed"
+    again = restore(parts(take(played.table)))
+    assert again.apply(Proposal(id="later", at=1, node="a", commands=(Submit("t", SPEC),))).outcomes == (outcome,)
+
+
+def test_deletion_of_files_is_remembered_until_it_is_done() -> None:
+    played = Played(GIVEN, Complete("t", 1, RESULT), Remove("t", data=True), Submit("u", SPEC), Remove("u", data=True))
+    again = restore(parts(take(played.table)))
+    merged = ClusterState()
+    merged.apply(Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.table, "c1"))))
+    for table in (played.table, again, merged):
+        assert list(table.deletions_on("a")) == ["t"]
+        for number in (1, 2):
+            table.apply(
+                Proposal(
+                    id=f"done {number}",
+                    at=2,
+                    node="a",
+                    commands=(FilesDeleted("t"),),
+                )
+            )
+            assert not list(table.deletions_on("a"))
+        assert list(table.removed_ids) == ["t", "u"]
+
+
+def test_removed_ids_expire_eventually() -> None:
+    played = Played(Remove("t"))
+    played.table.removed_ids.update(dict.fromkeys(map(str, range(MAX_REMOVED_IDS + DROP_BATCH - 2)), ""))
+    played.commit(Submit("u", SPEC), Remove("u"))
+    assert played.commit(Submit("t", SPEC)).outcomes == (None,)
+
+
+def test_register_is_idempotent_and_keeps_the_join_time() -> None:
+    played = Played()
+    assert not played.commit(Register(ANN), at=900).members_changed
+    assert played.table.members["a"].joined_at == 100
+    moved = Member(id="a", name="ann", address="192.0.2.9", port=8000, raft_address="192.0.2.9:8002", joined_at=5)
+    assert played.commit(Register(moved), at=900).members_changed
+    assert (played.table.members["a"].address, played.table.members["a"].joined_at) == ("192.0.2.9", 100)
+
+
+def test_removed_member_gets_no_tasks() -> None:
+    played = Played(Register(BOB), Assign("t", 1, "b", ""))
+    applied = played.commit(Unregister("b"))
+    assert (applied.outcomes, applied.members_changed, applied.changes) == ((None,), True, ())
+    assert played.table.busy_nodes() == ["b"], "the scheduler releases its tasks, as for a lost node"
+    assert played.commit(Release("t", 1, "Gone.")).outcomes == (None,)
+    for command, code in ((Assign("t", 2, "b", ""), "not_found"), (Unregister("b"), "not_found")):
+        [outcome] = played.commit(command).outcomes
+        assert isinstance(outcome, Refusal)
+        assert outcome.code == code
+    assert played.commit(Register(BOB), Assign("t", 2, "b", "")).outcomes == (None, None), "it may come back"
+
+
+def test_last_member_stays() -> None:
+    played = Played()
+    [outcome] = played.commit(Unregister("a")).outcomes
+    assert isinstance(outcome, Refusal)
+    assert outcome.code == "conflict"
+    assert "ann" in outcome.detail
+    assert list(played.table.members) == ["a"]
+
+
+def test_proposal_id_is_forgotten_only_after_many_others() -> None:
+    table = ClusterState()
+    submit = Proposal(id="first", at=1, node="a", commands=(Submit("t", SPEC), Pause("t"), Resume("t")))
+    table.apply(submit)
+    for number in range(MAX_REMEMBERED_PROPOSALS + DROP_BATCH - 2):
+        table.apply(Proposal(id=str(number), at=1, node="a", commands=()))
+    assert table.apply(submit).changes == ()
+    table.apply(Proposal(id="one more", at=1, node="a", commands=()))
+    assert len(table.recent_proposals) == MAX_REMEMBERED_PROPOSALS
+    assert len(table.apply(submit).changes) == 2, "it is applied again: paused, resumed"
+
+
+def test_empty_node_id_is_indexed() -> None:
+    """Such an id is never generated, but its tasks must still be found."""
+    nameless = Member(id="", name="", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
+    played = Played(Register(nameless), Assign("t", 1, "", ""))
+    assert played.table.busy_nodes() == [""]
+    assert played.commit(Release("t", 1, "Gone.")).outcomes == (None,)
+
+
+def test_queued_tasks_of_a_node_are_listed_newest_first() -> None:
+    """Balancing takes from the front, because the newest task would wait longest."""
+    played = Played(*(Submit(name, SPEC) for name in "xyz"), Register(BOB))
+    played.commit(*(Assign(name, 1, "a", "") for name in "zyx"), GIVEN, Start("y", 1))
+    assert [task.id for task in played.table.idle_at("a")] == ["z", "x", "t"]
+    assert (played.table.idle_count("a"), played.table.load_of("a")) == (3, 4)
+    played.commit(*(Start(name, 1) for name in "tx"), Move("z", 2, "b", ""))
+    assert [task.id for task in played.table.idle_at("b")] == ["z"]
+    for node in ("a", "nobody"):
+        assert (list(played.table.idle_at(node)), played.table.idle_count(node)) == ([], 0)
+    assert played.table._idle.keys() == {"b"}, "nothing is kept of a node that has none"
+
+
+# -- cluster merge
+
+
+EVERY = [
+    Submit("u", SPEC), SetFileInfo("t", 7), GIVEN, Move("t", 2, "a", ""), HandoffDone("t", 1), Start("t", 1), Pause("t"),
+    Complete("t", 1, RESULT), FAIL, Release("t", 1, "Gone."), Resume("t"), Retry("t"), Relink("t", ()), Edit("t", SPEC, 0),
+    Cancel("t"), Withdraw("t", 1, "No tag."), CompleteEarlier("t", 1, "a", RESULT),
+    SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), FilesDeleted("t"),
+    DropLocation("t", "t"), UseOrigin("t", 1, ""),
+    Register(ANN), Unregister("a"), ImportMember(BOB), MarkLost("a", 5), ReleaseVote("a"), Drain("a", 5),
+    Undrain("a"),
+    RecordLeader("a", 7), SetNodeLimits("a", NodeLimits(slots=1)), UpdateSettings(ClusterSettings(min_free=5)),
+    ImportTask(Played().table.tasks["t"]), ImportRemovals(("t",)),
+    ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
+    RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"),
+    RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
+    RewindDeadlines(0),
+]  # fmt: skip
+
+
+def test_command_list_is_complete() -> None:
+    assert {type(command) for command in EVERY} == {
+        *task_commands.HANDLERS,
+        *file_commands.HANDLERS,
+        *cluster_commands.HANDLERS,
+    }
+
+
+@pytest.mark.parametrize("command", EVERY, ids=lambda command: type(command).__name__)
+def test_state_with_a_successor_is_closed(command: Command) -> None:
+    played = Played(GIVEN)
+    assert played.commit(MergeInto(INTO)).outcomes == (None,)
+    assert played.table.successor == INTO
+    rows, members, order = played.table.tasks.copy(), played.table.members.copy(), played.table.next_seq
+    applied = played.commit(command)
+    [outcome] = applied.outcomes
+    assert isinstance(outcome, Refusal)
+    assert outcome.code == "moved"
+    assert (applied.changes, applied.members_changed) == ((), False)
+    assert (played.table.tasks, played.table.members, played.table.next_seq) == (rows, members, order)
+    assert (played.table.removed_ids, played.table.merged_clusters, played.table.successor) == ({}, {}, INTO)
+    assert (played.table.settings, played.table.origins) == (ClusterSettings(), {})
+
+
+def test_commands_before_the_closing_one_still_apply() -> None:
+    played = Played()
+    outcomes = played.commit(Submit("u", SPEC), MergeInto(INTO), Submit("v", SPEC)).outcomes
+    assert [outcome and outcome.code for outcome in outcomes] == [None, None, "moved"]
+    assert list(played.table.tasks) == ["t", "u"]
+
+
+def test_tombstoned_task_does_not_return() -> None:
+    played = Played(GIVEN)
+    applied = played.commit(ImportRemovals(("t", "elsewhere")))
+    assert applied.outcomes == (None,)
+    assert [(change.before and change.before.id, change.after) for change in applied.changes] == [("t", None)]
+    assert played.table.busy_nodes() == []
+    for task_id in ("t", "elsewhere"):
+        row = Task(id=task_id, spec=SPEC, seq=1, created_at=1, updated_at=1)
+        outcomes = played.commit(Submit(task_id, SPEC), ImportTask(row)).outcomes
+        assert [outcome and outcome.code for outcome in outcomes] == ["task_removed"] * 2
+        assert task_id not in played.table.tasks
+    assert played.commit(ImportRemovals(("t", "elsewhere"))).changes == ()
+
+
+def test_cluster_is_merged_only_once() -> None:
+    played = Played(
+        RecordMerge("one"), RecordMerge("two", complete=True), RecordMerge("one", complete=True), RecordMerge("two")
+    )
+    assert list(played.table.merged_clusters.items()) == [("one", True), ("two", True)], (
+        "a completed task stays completed"
+    )
+
+
+def test_imported_task_sorts_after_existing_ones() -> None:
+    other = Played(Submit("u", SPEC), Assign("u", 1, "a", "there"))
+    played = Played()
+    assert played.commit(ImportTask(other.table.tasks["u"])).outcomes == (None,)
+    assert (played.table.tasks["u"].seq, played.table.next_seq) == (2, 3)
+    assert played.table.tasks["u"].reason == "there"
+    assert [task.id for task in played.table.assigned_to("a")] == ["u"], "a running task continues"
+    assert played.commit(ImportTask(other.table.tasks["u"])).changes == (), "a repeat changes nothing"
+    assert other.commit(Complete("u", 1, RESULT)).outcomes == (None,)
+    assert played.commit(ImportTask(other.table.tasks["u"])).outcomes == (None,)
+    assert (played.table.tasks["u"].state, played.table.tasks["u"].seq) == (TaskState.COMPLETED, 2)
+
+
+def test_imported_member_does_not_overwrite_an_existing_one() -> None:
+    played = Played()
+    moved = Member(id="a", name="ann", address="192.0.2.9", port=8000, raft_address="192.0.2.9:8002")
+    assert not played.commit(ImportMember(moved)).members_changed
+    assert played.table.members["a"].address == ANN.address
+    assert played.commit(ImportMember(BOB)).members_changed
+    assert played.table.members["b"].joined_at == 100
+
+
+def test_lost_member_is_marked_until_it_returns() -> None:
+    played = Played()
+    assert played.commit(MarkLost("a", 77)).members_changed
+    assert not played.commit(MarkLost("a", 77)).members_changed
+    assert played.table.members["a"].lost_since == 77
+    played.commit(Register(ANN))
+    assert played.table.members["a"].lost_since == 77, "the leader says when it is back"
+    played.commit(MarkLost("a", 0))
+    assert played.table.members["a"].lost_since == 0
+
+
+def test_released_vote_lasts_until_the_node_registers_again() -> None:
+    played = Played()
+    assert played.commit(ReleaseVote("a")).members_changed
+    assert played.table.members["a"].vote_released
+    played.commit(MarkLost("a", 5))
+    assert played.table.members["a"].vote_released
+    assert played.commit(Register(ANN)).members_changed
+    assert not played.table.members["a"].vote_released
+
+
+@pytest.mark.parametrize("command", [MarkLost("z", 5), ReleaseVote("z")])
+def test_unknown_member_is_not_recorded(command: Command) -> None:
+    applied = Played().commit(command)
+    assert applied.outcomes == (Refusal("not_found", message("refused.no_node", node="z")),)
+    assert not applied.members_changed
+
+
+def test_newest_command_version_is_remembered() -> None:
+    table = ClusterState()
+    for number, version in enumerate((1, 3, 2)):
+        table.apply(Proposal(id=str(number), at=1, node="a", commands=(), version=version))
+    assert table.command_version == 3

@@ -1,0 +1,38 @@
+"""Nodes of different releases reach the same state, and read each other's snapshots."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from ariacluster.domain.task import FailureKind
+from ariacluster_node.state import failure_commands, log_codec
+from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
+from tests.support.fake_site import SPEC, FakeSite
+
+TASK = "1" * 16
+
+FIRST_SNAPSHOT = Path(__file__).parents[2] / "fixtures" / "snapshot-v8.msgpack"
+"""Never write it again: users have such snapshots on their disks."""
+
+
+@pytest.mark.parametrize(
+    "end", [Release(TASK, 1, "Lost."), *(Fail(TASK, 1, kind, 1, "Failed.", 0.5) for kind in FailureKind)]
+)
+async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    site = FakeSite()
+    proposer, _, upgraded = await site.up("abc")
+    await site.commit(Submit(TASK, SPEC), Assign(TASK, 1, proposer.me.id, ""), Start(TASK, 1))
+    site.consensus.cut(upgraded.me.id)
+    await site.commit(end)
+    monkeypatch.delattr(failure_commands, "retry")
+    site.consensus.heal(upgraded.me.id)
+    await site.settled()
+    expected, table = proposer.replica.table, upgraded.replica.table
+    assert (table.tasks, table.origins, table.absences) == (expected.tasks, expected.origins, expected.absences)
+
+
+def test_snapshot_of_the_first_release_is_readable() -> None:
+    table = log_codec.decode_snapshot(msgspec.msgpack.decode(FIRST_SNAPSHOT.read_bytes()))
+    assert table.settings.slots == 2 and table.members and table.history.entries and table.tasks
+    assert all(task.spec.urls for task in table.tasks.values())

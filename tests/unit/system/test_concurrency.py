@@ -1,0 +1,46 @@
+import asyncio
+
+import pytest
+
+from ariacluster_node.system.concurrency import WakeEvent
+
+
+async def test_several_calls_wake_the_loop_once() -> None:
+    wake = WakeEvent()
+    wake()
+    wake()
+    await asyncio.wait_for(wake.wait(60), 5)
+    again = asyncio.create_task(wake.wait(60))
+    await asyncio.sleep(0)
+    assert not again.done()
+    wake()
+    await asyncio.wait_for(again, 5)
+
+
+async def test_wait_returns_after_the_time_limit() -> None:
+    await asyncio.wait_for(WakeEvent().wait(0.001), 5)
+
+
+async def test_busy_loop_collects_calls() -> None:
+    wake = WakeEvent()
+    wake()
+    waiting = asyncio.create_task(wake.wait(60, at_least=0.005))
+    await asyncio.sleep(0)
+    wake()
+    await asyncio.wait_for(waiting, 5)
+    again = asyncio.create_task(wake.wait(60))
+    await asyncio.sleep(0)
+    assert not again.done()
+    again.cancel()
+
+
+async def test_idle_loop_reacts_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    wake, pauses = WakeEvent(), list[float]()
+
+    async def sleep(seconds: float) -> None:
+        pauses.append(seconds)
+
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    asyncio.get_running_loop().call_later(0.02, wake)
+    await wake.wait(60, at_least=0.01)
+    assert not pauses

@@ -1,0 +1,235 @@
+import re
+import tomllib
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import StartFailed
+from ariacluster_node.system import config
+
+EXAMPLE = Path(__file__).parents[3] / "config" / "node.toml"
+
+
+def write_config(tmp_path: Path, text: str) -> Path:
+    file = tmp_path / "node.toml"
+    file.write_text(text)
+    return file
+
+
+def load_error(*args: Any, **kwargs: Any) -> StartFailed:
+    with pytest.raises(StartFailed) as caught:
+        config.load(*args, **kwargs)
+    return caught.value
+
+
+def test_defaults_without_any_source() -> None:
+    settings = config.load({"slots": None}, {"PATH": "/bin", "HOME": "/"})
+    assert settings == config.Settings()
+    assert (settings.port, settings.ui_port, settings.slots) == (0, 0, 5)
+    assert settings.data_folder.is_absolute()
+    assert settings.download_folder.is_absolute()
+
+
+def test_flag_overrides_environment_overrides_file_overrides_default(tmp_path: Path) -> None:
+    file = write_config(tmp_path, 'name = "file"\nslots = 2\nport = 9000\n')
+    environment = {"ARIACLUSTER_NAME": "environment", "ARIACLUSTER_SLOTS": "3"}
+    settings = config.load({"name": "flag", "slots": None}, environment, file)
+    assert (settings.name, settings.slots, settings.port, settings.bind) == ("flag", 3, 9000, "::")
+
+
+def test_config_file_from_environment_or_flag(tmp_path: Path) -> None:
+    environment = {"ARIACLUSTER_CONFIG": str(write_config(tmp_path, "slots = 2"))}
+    assert config.load({}, environment).slots == 2
+    (tmp_path / "other.toml").write_text("slots = 3")
+    assert config.load({}, environment, tmp_path / "other.toml").slots == 3
+
+
+def test_variables_of_other_programs_are_ignored() -> None:
+    assert config.load({}, {"ARIACLUSTER_URL": "http://x", "ARIACLUSTER_PROG": "x"}) == config.Settings()
+
+
+def test_environment_values_are_parsed_by_type() -> None:
+    environment = {
+        "ARIACLUSTER_JOIN": "one, two:9000,",
+        "ARIACLUSTER_TAGS": "place=attic, query=a=b",
+        "ARIACLUSTER_MDNS": "false",
+        "ARIACLUSTER_NODE_TIMEOUT": "7.5",
+        "ARIACLUSTER_LOG_FORMAT": "json",
+    }
+    settings = config.load({}, environment)
+    assert settings.join == ["one:8000", "two:9000"]
+    assert settings.tags == {"place": "attic", "query": "a=b"}
+    assert (settings.mdns, settings.node_timeout, settings.log_format) == (False, 7.5, "json")
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ("slots = 0", "slots"),
+        ("slots = true", "slots"),
+        ('port = "many"', "port"),
+        ("port = 70000", "port"),
+        ("node_timeout = 1", "node_timeout"),
+        ('log_level = "loud"', "log_level"),
+        ('join = "one"', "join"),
+        ('join = ["a b"]', "join"),
+        ('cluster = "two words"', "cluster"),
+        ('cluster = ""', "cluster"),
+        (f'name = "{"x" * 64}"', "name"),
+        ('name = "a\\tb"', "name"),
+        ("peer_port = 8000", "peer_port"),
+        ("peer_port = -1", "peer_port"),
+        ("peer_port = 65536", "peer_port"),
+    ],
+)
+def test_invalid_value_in_file_names_setting_and_file(tmp_path: Path, text: str, key: str) -> None:
+    file = write_config(tmp_path, text)
+    error = load_error({}, {}, file)
+    assert error.field == key
+    assert error.detail.startswith(f"Invalid {key} in the config file {file}: ")
+
+
+@pytest.mark.parametrize(
+    ("variable", "text"),
+    [
+        ("SLOTS", ""),
+        ("SLOTS", "many"),
+        ("MDNS", "perhaps"),
+        ("TAGS", "attic"),
+        ("TAGS", "=attic"),
+        ("JOIN", "one:0"),
+        ("CLUSTER", "a/b"),
+        ("PEER_PORT", "8000"),
+    ],
+)
+def test_invalid_value_in_environment_names_the_variable(variable: str, text: str) -> None:
+    key = variable.lower()
+    error = load_error({}, {f"ARIACLUSTER_{variable}": text})
+    assert error.field == key
+    assert error.detail.startswith(f"Invalid {key} in the environment variable ARIACLUSTER_{variable}: ")
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [("slots", 0), ("port", -1), ("cluster", "é!"), ("join", ["x:y"]), ("peer_port", 8000)]
+)
+def test_invalid_flag_names_the_command_line(key: str, value: object) -> None:
+    error = load_error({key: value}, {"ARIACLUSTER_SLOTS": "3"})
+    assert error.field == key
+    assert error.detail.startswith(f"Invalid {key} in the command line: ")
+
+
+def test_default_raft_port_error_names_the_source_of_the_api_port() -> None:
+    error = load_error({}, {"ARIACLUSTER_PORT": "65535"})
+    assert error.field == "peer_port"
+    assert "ARIACLUSTER_PORT" in error.detail
+    assert config.load({"peer_port": 9000}, {"ARIACLUSTER_PORT": "65535"}).consensus_port == 9000
+
+
+@pytest.mark.parametrize("folder", ["~", "/", "~/..", "~/link", "~/.local/share"])
+def test_download_folder_with_own_files_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str
+) -> None:
+    """Otherwise a task could write ~/.config/autostart."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "link").symlink_to(tmp_path)
+    with pytest.raises(StartFailed, match="Use a folder for downloads alone") as error:
+        config.load({"dir": folder, "data": "~/.local/share/ariacluster"}, {})
+    assert error.value.field == "dir"
+    assert config.load({"dir": "~/Downloads", "data": "~/.local/share/ariacluster"}, {}).dir == "~/Downloads"
+
+
+@pytest.mark.parametrize(("key", "near"), [("slot", "slots"), ("peerport", "peer_port"), ("log-level", "log_level")])
+def test_unknown_setting_suggests_a_similar_one(tmp_path: Path, key: str, near: str) -> None:
+    file = write_config(tmp_path, f"{key} = 1")
+    error = load_error({}, {}, file)
+    assert error.detail == f"Unknown setting {key!r} in the config file {file}. Did you mean {near!r}?"
+    assert error.field == key
+
+
+def test_unknown_variable_lists_all_settings() -> None:
+    error = load_error({}, {"ARIACLUSTER_ZZZZZZ": "1"})
+    assert error.detail.startswith("Unknown setting 'zzzzzz' in the environment variable ARIACLUSTER_ZZZZZZ.")
+    assert all(name in error.detail for name in config.FIELDS)
+
+
+def test_unreadable_config_file_is_named(tmp_path: Path) -> None:
+    missing = tmp_path / "none.toml"
+    assert str(missing) in load_error({}, {}, missing).detail
+    broken = write_config(tmp_path, "slots = ")
+    assert f"{broken} is not valid TOML" in load_error({}, {}, broken).detail
+    broken.write_bytes(b"name = '\xff'")
+    assert f"{broken} is not valid TOML" in load_error({}, {}, broken).detail
+
+
+@pytest.mark.parametrize(
+    ("address", "whole"),
+    [
+        ("nas", "nas:8000"),
+        ("nas.lan:9000", "nas.lan:9000"),
+        ("10.0.0.7", "10.0.0.7:8000"),
+        ("[::1]", "[::1]:8000"),
+        ("[fe80::1%eth0]:9000", "[fe80::1%eth0]:9000"),
+    ],
+)
+def test_join_address_adds_the_default_port(address: str, whole: str) -> None:
+    assert config.join_address(address) == whole
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "",
+        ":8000",
+        "nas:",
+        "nas:0",
+        "nas:65536",
+        "nas:²",
+        "nas:-1",
+        "http://nas",
+        "a b",
+        "a/b",
+        "u@nas",
+        "::1",
+        "fe80::1:8000",
+        "[::1",
+        "::1]",
+        "[nas]",
+        "[]:80",
+        "[::1]x:80",
+    ],
+)
+def test_invalid_join_address_explains_the_format(address: str) -> None:
+    with pytest.raises(StartFailed, match="HOST:PORT") as caught:
+        config.join_address(address)
+    assert repr(address) in caught.value.detail
+    assert caught.value.field == "join"
+
+
+def test_every_setting_has_a_description() -> None:
+    for name in config.FIELDS:
+        assert re.fullmatch(r"[A-Z].*\.", config.description(name)), name
+
+
+def test_example_file_changes_no_default() -> None:
+    assert config.load({}, {}, EXAMPLE) == config.Settings()
+
+
+def test_example_file_lists_all_settings_with_default_and_description() -> None:
+    lines = EXAMPLE.read_text().splitlines()
+    shown = {match[1]: at for at, line in enumerate(lines) if (match := re.match(r"# ([a-z0-9_]+) = ", line))}
+    assert list(shown) == list(config.FIELDS), "every setting once, in the order of the code"
+    values = tomllib.loads("\n".join(lines[at].removeprefix("# ") for at in shown.values()))
+    assert msgspec.convert(values, config.Settings) == config.Settings()
+    assert values == msgspec.to_builtins(config.Settings())
+    for name, at in shown.items():
+        comment = [line.removeprefix("# ") for line in lines[_comment_start(lines, at) : at]]
+        assert " ".join(comment) == config.description(name)
+
+
+def _comment_start(lines: list[str], at: int) -> int:
+    """Return the index of the first line of the paragraph that contains line `at`."""
+    while lines[at - 1].strip():
+        at -= 1
+    return at

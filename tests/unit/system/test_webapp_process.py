@@ -1,0 +1,79 @@
+"""The web app as a child: started by a visitor, restarted after a failure, stopped with the node."""
+
+import asyncio
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.webapp_process import RestartTimings, WebApp, command
+from tests.support.processes import until
+
+SOON = RestartTimings(first=0.01, longest=0.05, end=5.0)
+
+MARK = "open({file!r}, 'a').write(str(os.getpid()) + chr(10))"
+LIVE = "import os, sys; " + MARK + "; sys.stdin.read()"
+DIE = "import os, sys; " + MARK + "; sys.stderr.write('out of luck'); sys.exit({code})"
+
+
+@asynccontextmanager
+async def visited(*program: str) -> AsyncIterator[None]:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        await asyncio.to_thread(socket.create_connection, listener.getsockname()),
+    ):
+        async with background_tasks(WebApp(program, listener, SOON).run()):
+            yield
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "pids"
+
+
+def pids(file: Path) -> list[int]:
+    return [int(line) for line in file.read_text().split()] if file.exists() else []
+
+
+def alive(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+async def test_web_app_is_restarted_and_its_last_output_reported(file: Path) -> None:
+    with capture_logs() as logs:
+        async with visited(sys.executable, "-c", DIE.format(file=str(file), code=3)):
+            await until(lambda: len(pids(file)) >= 3, "three starts")
+    ended = [line for line in logs if line["event"] == "web app exited"]
+    assert ended[0]["code"] == 3
+    assert ended[0]["output"] == "out of luck"
+    assert ended[1]["next_try_in"] > ended[0]["next_try_in"]
+
+
+async def test_web_app_stops_with_the_node(file: Path) -> None:
+    async with visited(sys.executable, "-c", LIVE.format(file=str(file))):
+        [pid] = await until(lambda: pids(file), "it runs")
+        assert alive(pid)
+    assert not alive(pid)
+
+
+async def test_missing_program_is_reported_and_retried() -> None:
+    with capture_logs() as logs:
+        async with visited("/nowhere/at/all"):
+            await until(lambda: len(logs) >= 2, "two tries")
+    assert logs[0]["output"] == "No such file or directory"
+
+
+def test_command_passes_nodes_names_and_networks() -> None:
+    words = command(urls=["http://a:1"], storage="/x", names=["nas.example.org"], networks=["203.0.113.0/24"])
+    assert words[1:4] == ["-P", "-m", "ariacluster_ui.main"]
+    assert words[-3:] == ["--url=http://a:1", "--allow-host=nas.example.org", "--allow-network=203.0.113.0/24"]

@@ -1,0 +1,114 @@
+"""Bulk actions on tasks."""
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task import FileEntry, Result, TaskSpec, TaskState
+from ariacluster.protocol.requests import BulkRequest, TaskFilter
+from ariacluster_node.state.commands import Assign, Complete, Pause, Submit
+from ariacluster_node.tasks.bulk_actions import CHUNK_SIZE, MAX_REPORTED
+from tests.support.fake_site import FakeSite, SiteNode
+
+IDS = [f"{n:016x}" for n in range(4)]
+SPECS = [
+    TaskSpec(urls=("http://one/Film.iso",), tags={"gpu": "yes"}),
+    TaskSpec(urls=("http://two/f", "http://three/FILM/g"), prefer_tags={"gpu": "no"}),
+    TaskSpec(urls=("http://two/h",), out="straße.bin"),
+    TaskSpec(urls=("http://two/i",)),
+]
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("ab")
+    await site.commit(*map(Submit, IDS, SPECS))
+    await site.commit(Assign(IDS[1], 1, site.nodes["a"].me.id, "why"), Pause(IDS[3]))
+    return site
+
+
+@pytest.fixture
+def node(site: FakeSite) -> SiteNode:
+    return site.nodes["b"]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "fitting"),
+    [
+        (TaskFilter(state=["pending"]), [0, 2]),
+        (TaskFilter(state=["pending", "paused"]), [0, 2, 3]),
+        (TaskFilter(node="a"), [1]),
+        (TaskFilter(node="a" * 8, state=["paused"]), []),
+        (TaskFilter(q="film"), [0, 1]),
+        (TaskFilter(q="STRASSE"), [2]),
+        (TaskFilter(tag=["gpu"]), [0]),
+        (TaskFilter(tag=["gpu=no"]), []),
+        (TaskFilter(tag=["gpu", "disk"]), []),
+        (TaskFilter(ids=[IDS[3].upper(), IDS[0], "gone"]), [0, 3]),
+        (TaskFilter(ids=IDS, q="two", state=["pending"]), [2]),
+    ],
+)
+async def test_filter_conditions_are_combined(node: SiteNode, wanted: TaskFilter, fitting: list[int]) -> None:
+    known = await node.services.bulk_actions.run_action(BulkRequest(action="remove", matching=wanted))
+    assert known.done == [IDS[n] for n in fitting]
+    assert list(node.replica.table.tasks) == [task_id for task_id in IDS if task_id not in known.done]
+
+
+async def test_action_runs_on_all_matching_tasks(site: FakeSite, node: SiteNode) -> None:
+    known = await node.services.bulk_actions.run_action(
+        BulkRequest(action="pause", matching=TaskFilter(state=["pending", "queued"]))
+    )
+    assert (known.done, known.done_count, known.refused_count) == (IDS[:3], 3, 0)
+    assert {node.task(task_id).state for task_id in IDS} == {TaskState.PAUSED}
+    known = await node.services.bulk_actions.run_action(BulkRequest(action="remove", matching=TaskFilter(q="film")))
+    assert known.done == IDS[:2]
+    assert list(node.replica.table.tasks) == IDS[2:]
+
+
+async def test_dry_run_of_delete_says_what_it_frees(site: FakeSite, node: SiteNode) -> None:
+    files = Result(total_bytes=700, file_count=1, files=(FileEntry("film", 700),))
+    await site.commit(Assign(IDS[0], 1, node.me.id, ""), Complete(IDS[0], 1, files))
+    request = BulkRequest(action="delete", matching=TaskFilter(ids=IDS[:2]), dry_run=True)
+    known = await node.services.bulk_actions.run_action(request)
+    assert (known.done_count, known.freed_bytes, len(node.replica.table.tasks)) == (2, 700, len(IDS))
+    await node.services.bulk_actions.run_action(msgspec.structs.replace(request, dry_run=False))
+    assert list(node.replica.table.deletions_on(node.me.id)) == IDS[:1]
+
+
+async def test_refusals_have_reasons(node: SiteNode) -> None:
+    known = await node.services.bulk_actions.run_action(
+        BulkRequest(action="resume", matching=TaskFilter(ids=[IDS[0], IDS[3]]))
+    )
+    assert (known.done, known.refused_count) == ([IDS[3]], 1)
+    [refused] = known.refused
+    assert refused.id == IDS[0] and refused.problem and refused.problem.code == "invalid_transition"
+
+
+async def test_many_refusals_are_counted_and_some_listed(site: FakeSite, node: SiteNode) -> None:
+    many = [Submit(f"{n:016x}", TaskSpec(urls=(f"http://o/{n}",))) for n in range(100, 100 + 2 * CHUNK_SIZE)]
+    await site.commit(*many)
+    known = await node.services.bulk_actions.run_action(
+        BulkRequest(action="resume", matching=TaskFilter(q="http://o/"))
+    )
+    assert (known.done_count, known.refused_count, len(known.refused)) == (0, 2 * CHUNK_SIZE, MAX_REPORTED)
+    known = await node.services.bulk_actions.run_action(
+        BulkRequest(action="cancel", matching=TaskFilter(q="http://o/"))
+    )
+    assert (known.done_count, known.refused_count) == (2 * CHUNK_SIZE, 0)
+    assert known.done == [submit.task for submit in many]
+
+
+@pytest.mark.parametrize(
+    ("action", "matching", "field"),
+    [
+        ("explode", TaskFilter(q="x"), "action"),
+        ("pause", TaskFilter(), "matching"),
+        ("pause", TaskFilter(state=["lost"]), "state"),
+        ("pause", TaskFilter(node="nobody"), "matching.node"),
+    ],
+)
+async def test_invalid_requests_are_refused(node: SiteNode, action: str, matching: TaskFilter, field: str) -> None:
+    with pytest.raises(InvalidInput) as caught:
+        await node.services.bulk_actions.run_action(BulkRequest(action=action, matching=matching))
+    assert caught.value.field == field

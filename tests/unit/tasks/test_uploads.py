@@ -1,0 +1,227 @@
+"""Uploaded documents: parsing, replication to a majority, fetching on demand, and cleanup."""
+
+import base64
+import gzip
+import hashlib
+
+import pytest
+
+from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
+from ariacluster.domain.task import MAX_DOCUMENT, MAX_TEXT
+from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
+from ariacluster_node.aria2.document_file import GZIP, DocumentFile
+from ariacluster_node.state.commands import Assign, Remove, Start
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.tasks import uploads as room
+from tests.support.fake_site import FakeSite, SiteNode, until, working
+from tests.support.torrent import bencode
+
+INFO = b"d6:lengthi7e4:name8:film.iso12:piece lengthi16384e6:pieces20:" + b"x" * 20 + b"e"
+TORRENT = b"d4:info" + INFO + b"e"
+HASH = hashlib.sha1(INFO).hexdigest()
+SET = bencode(
+    {
+        "info": {
+            "name": "set",
+            "piece length": 16384,
+            "pieces": b"x" * 20,
+            "files": [{"length": n, "path": [str(n)]} for n in (1, 20, 300)],
+        }
+    }
+)
+METALINK = b"""<metalink xmlns="urn:ietf:params:xml:ns:metalink">
+<file name="a.iso"><size>5</size><url>http://o/a</url></file>
+<file name="b.iso"><size>6</size><url>http://o/b</url></file></metalink>"""
+
+
+def upload(data: bytes = TORRENT, **fields: object) -> TaskCreate:
+    return TaskCreate(torrent=base64.b64encode(data).decode(), **fields)  # type: ignore[arg-type]
+
+
+def digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("abc")
+    return site
+
+
+@pytest.fixture
+def node(site: FakeSite) -> SiteNode:
+    return site.nodes["b"]
+
+
+async def test_torrent_is_identified_by_content(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(upload(dir="films"), "key")
+    assert (task.name, task.document, task.info_hash, task.total_bytes) == ("film.iso", "torrent", HASH, 7)
+    assert task.url == f"magnet:?xt=urn:btih:{HASH}&dn=film.iso"
+    assert sum(digest(TORRENT) in n.store.kept for n in site.nodes.values()) >= 2, "a majority has it"
+    assert (await node.submit(upload(dir="films"), "key")).id == task.id
+    with pytest.raises(Duplicate) as caught:
+        await node.submit(TaskCreate(url=f"magnet:?xt=urn:btih:{HASH.upper()}"), None)
+    assert caught.value.task == task.id
+
+
+async def test_gzipped_torrent_is_unpacked(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(upload(gzip.compress(TORRENT)), None)
+    assert (task.name, task.info_hash) == ("film.iso", HASH)
+    assert digest(TORRENT) in node.store.kept
+    with pytest.raises(PayloadTooLarge):
+        await node.submit(upload(gzip.compress(bytes(MAX_DOCUMENT + 1))), None)
+    with pytest.raises(InvalidInput, match="damaged"):
+        await node.submit(upload(GZIP + b"nonsense"), None)
+
+
+async def test_metalink_is_one_task(node: SiteNode) -> None:
+    create = TaskCreate(metalink=base64.b64encode(METALINK).decode())
+    task = await node.submit(create, None)
+    assert (task.name, task.document, task.total_bytes) == ("a.iso and 1 more", "metalink", 11)
+    with pytest.raises(Duplicate):
+        await node.submit(create, None)
+    edited = await node.tasks.edit(task.id, TaskPatch(dir="x", priority="high"))
+    assert (edited.document, edited.dir, edited.name) == ("metalink", "x", task.name)
+    with pytest.raises(InvalidInput):
+        await node.tasks.edit(task.id, TaskPatch(out="x"))
+    relinked = await node.tasks.relink(task.id, RelinkRequest(url="http://o/a"))
+    assert (relinked.document, relinked.name) == (None, "a")
+
+
+async def test_size_counts_selected_files(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(upload(SET, options={"select-file": "3,1"}), None)
+    me = node.me.id
+    assert task.total_bytes == 301
+
+    async def counted(wanted: str | None, **fields: object) -> int:
+        patch = TaskPatch(options={"select-file": wanted}, **fields)  # type: ignore[arg-type]
+        return (await node.tasks.edit(task.id, patch)).total_bytes
+
+    await site.commit(Assign(task.id, 1, me, "why"), Start(task.id, 1, 16384))
+    assert await counted("3,1", dir="x") == 16384, "the same files, so aria2's size still applies"
+    assert await counted("1-2") == 21
+    assert all(n.replica.table.tasks[task.id].size == 21 for n in site.nodes.values())
+    assert node.replica.table.tasks[task.id].state == "pending"
+    await site.commit(Assign(task.id, 2, me, "why"))
+    assert node.replica.table.expected_bytes(me) == 21, "so much is kept free for it"
+    assert node.replica.table.history.entries[-2].detail == "options"
+    with pytest.raises(InvalidInput, match="from 1 to 3") as caught:
+        await counted("4")
+    assert caught.value.field == "options.select-file"
+    assert await counted(None) == 321
+
+
+async def test_selection_cannot_change_without_document(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(upload(SET), None)
+    patch = TaskPatch(options={"select-file": "1"})
+    kept = {n: dict(n.store.kept) for n in site.nodes.values()}
+    for n in site.nodes.values():
+        n.store.kept.clear()
+    with pytest.raises(Unavailable, match="Try again soon"):
+        await node.tasks.edit(task.id, patch)
+    assert node.replica.table.tasks[task.id].spec.options == {}
+    assert (await node.tasks.edit(task.id, TaskPatch(priority="high"))).total_bytes == 321
+    site.nodes["a"].store.kept.update(kept[site.nodes["a"]])
+    assert (await node.tasks.edit(task.id, patch)).total_bytes == 1
+
+
+@pytest.mark.parametrize(("known", "size"), [(5, 11), (16384, 16384)])
+async def test_metalink_size_includes_waiting_files(site: FakeSite, node: SiteNode, known: int, size: int) -> None:
+    task = await node.submit(TaskCreate(metalink=base64.b64encode(METALINK).decode()), None)
+    node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 0, known)
+    async with working(node):
+        await site.commit(Assign(task.id, 1, node.me.id, "why"))
+        await until(lambda: node.replica.table.tasks[task.id].state == "downloading")
+    assert node.replica.table.tasks[task.id].size == size
+
+
+@pytest.mark.parametrize(
+    ("options", "size"),
+    [({"select-file": "2"}, 6), ({"metalink-language": "de"}, 11), ({"select-file": "1", "metalink-os": "x"}, 11)],
+)
+async def test_metalink_size_counts_selected_files(node: SiteNode, options: dict[str, str], size: int) -> None:
+    create = TaskCreate(metalink=base64.b64encode(METALINK).decode(), options=options)
+    assert (await node.submit(create, None)).total_bytes == size
+
+
+@pytest.mark.parametrize(
+    ("create", "field"),
+    [
+        (upload(b"d4:infode"), "torrent"),
+        (TaskCreate(torrent="no base64"), "torrent"),
+        (TaskCreate(metalink=base64.b64encode(b"<x/>").decode()), "metalink"),
+        (upload(url="http://o/f"), "torrent"),
+        (upload(out="x"), "out"),
+        (upload(dir="../x"), "dir"),
+        (upload(checksum="md5=" + "0" * 32), "checksum"),
+        (upload(options={"select-file": "2"}), "options.select-file"),
+        (upload(SET, options={"select-file": "2-4"}), "options.select-file"),
+        (upload(SET, options={"select-file": "2-1"}), "options.select-file"),
+    ],
+)
+async def test_invalid_document_is_refused_before_storing(
+    site: FakeSite, node: SiteNode, create: TaskCreate, field: str
+) -> None:
+    with pytest.raises(InvalidInput) as caught:
+        await node.submit(create, None)
+    assert caught.value.field == field
+    assert not any(n.store.kept for n in site.nodes.values())
+
+
+async def test_too_large_document_is_refused_before_unpacking(node: SiteNode) -> None:
+    with pytest.raises(PayloadTooLarge, match="15,728,640 bytes") as caught:
+        await node.submit(TaskCreate(metalink="!" * (MAX_TEXT + 1)), None)
+    assert caught.value.field == "metalink"
+
+
+async def test_document_needs_majority(site: FakeSite, node: SiteNode) -> None:
+    site.peers.unreachable = {"a:8000", "c:8000"}
+    with pytest.raises(NoQuorum, match="Nothing was submitted"):
+        await node.submit(upload(), None)
+    assert node.replica.table.tasks == {}
+    site.peers.unreachable = {"a:8000"}
+    await node.submit(upload(), None)
+
+
+async def test_missing_document_is_fetched_and_unused_one_deleted(
+    site: FakeSite, node: SiteNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room, "CHECK_INTERVAL_S", 0.01)
+    site.nodes["a"].store.full = True
+    task = await node.submit(upload(), None)
+    other = site.nodes["a"]
+    assert other.store.kept == {}
+    async with background_tasks(*(n.documents.run() for n in site.nodes.values())):
+        other.store.full = False
+        await until(lambda: digest(TORRENT) in other.store.kept)
+        await site.commit(Remove(task.id))
+        site.clock.advance(room.KEEP_UNUSED_S - 1)
+        await until(lambda: all(digest(TORRENT) in n.documents._unneeded_since for n in site.nodes.values()))
+        assert all(n.store.kept for n in site.nodes.values())
+        site.clock.advance(room.KEEP_UNUSED_S + 1)
+        await until(lambda: not any(n.store.kept for n in site.nodes.values()))
+
+
+async def test_aria2_gets_document(site: FakeSite, node: SiteNode) -> None:
+    task = await node.submit(upload(), None)
+    await site.commit(Assign(task.id, 1, node.me.id, "why"))
+    node.store.kept.clear()
+    node.documents._local = None
+    site.peers.unreachable = {"a:8000", "c:8000"}
+    async with working(node):
+        with pytest.raises(Unavailable):
+            await node.documents.ensure_local(digest(TORRENT))
+        await until(lambda: bool(node.task(task.id).failures))
+        assert (node.task(task.id).failures[0].message, node.task(task.id).failed_attempts) == (
+            "failure.no_document",
+            0,
+        )
+        site.peers.unreachable = set()
+        await site.commit(Assign(task.id, 2, node.me.id, "why"))
+        await until(lambda: task.id in node.downloader.jobs)
+    job = node.downloader.jobs[task.id]
+    assert (job.urls, job.document) == ((), DocumentFile(kind="torrent", data=TORRENT))
+    assert await node.documents.read(digest(TORRENT)) == TORRENT
+    with pytest.raises(NotFound):
+        await node.documents.read("0" * 64)

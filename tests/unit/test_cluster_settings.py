@@ -1,0 +1,134 @@
+import asyncio
+
+import pytest
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.settings import MAX_ORIGINS, MIN_FREE, ClusterSettings, Strategy
+from ariacluster.protocol.requests import SettingsPatch
+from ariacluster_node.cluster_settings import SettingsService
+from tests.support.fake_site import FakeSite
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("mn")
+    return site
+
+
+@pytest.fixture(params=["m", "n"], ids=["leader", "follower"])
+def policies(site: FakeSite, request: pytest.FixtureRequest) -> SettingsService:
+    return site.nodes[request.param].services.settings
+
+
+async def test_patch_changes_only_given_settings(site: FakeSite, policies: SettingsService) -> None:
+    assert policies.show() == ClusterSettings(origin_limits={}, min_free=MIN_FREE)
+    assert (await policies.change(SettingsPatch(strategy="tags", min_free=5))).strategy == "tags"
+    known = await policies.change(SettingsPatch(origin_connections=9))
+    assert known == ClusterSettings(strategy=Strategy.TAGS, origin_connections=9, origin_limits={}, min_free=5)
+    await site.settled()
+    assert all(node.services.settings.show() == known for node in site.nodes.values())
+    last = site.consensus.last
+    assert await policies.change(SettingsPatch(strategy="tags")) == await policies.change(SettingsPatch()) == known
+    assert site.consensus.last == last, "no change needs no log entry"
+
+
+async def test_origin_limits_are_merged(policies: SettingsService) -> None:
+    await policies.change(SettingsPatch(origin_limits={"B.Example": 2, "a.example:8080": 3, "[fd00::1]:81": 1}))
+    known = await policies.change(SettingsPatch(origin_limits={"b.example": None, "nobody": None, "[::1]": 0}))
+    assert known.origin_limits == {"[::1]": 0, "[fd00::1]:81": 1, "a.example:8080": 3}
+
+
+async def test_simultaneous_changes_are_all_kept(site: FakeSite) -> None:
+    m, n = (node.services.settings for node in site.nodes.values())
+    patches = SettingsPatch(strategy="tags"), SettingsPatch(min_free=5), SettingsPatch(origin_limits={"a": 1})
+    others = SettingsPatch(max_attempts=9), SettingsPatch(slots=3), SettingsPatch(origin_limits={"b": 2})
+    await asyncio.gather(*map(m.change, patches), *map(n.change, others))
+    await site.settled()
+    assert m.show() == ClusterSettings(
+        strategy=Strategy.TAGS, min_free=5, origin_limits={"a": 1, "b": 2}, max_attempts=9, slots=3
+    )
+
+
+async def test_unknown_strategy_is_refused(policies: SettingsService) -> None:
+    with pytest.raises(InvalidInput, match="least_loaded, round_robin, random, tags") as caught:
+        await policies.change(SettingsPatch(strategy="best", origin_connections=3))
+    assert caught.value.field == "strategy"
+    assert policies.show().origin_connections == 0, "nothing half-applied"
+
+
+@pytest.mark.parametrize(
+    "origin", ["", "http://a", "a/b", "a:b", "a:99999", "a:", "u@h", "a?b", "a b", "[::1", "a\x00", "h" * 256]
+)
+async def test_invalid_server_is_refused(policies: SettingsService, origin: str) -> None:
+    with pytest.raises(InvalidInput) as caught:
+        await policies.change(SettingsPatch(origin_limits={origin: 3}))
+    assert caught.value.field is not None
+    assert caught.value.field.startswith("origin_limits.")
+
+
+async def test_number_of_origin_limits_is_limited(policies: SettingsService) -> None:
+    longest: dict[str, int | None] = {f"{n:0255d}": 1_000_000 for n in range(MAX_ORIGINS)}
+    assert len((await policies.change(SettingsPatch(origin_limits=longest))).origin_limits) == MAX_ORIGINS
+    with pytest.raises(InvalidInput) as caught:
+        await policies.change(SettingsPatch(origin_limits={"one.more": 1}))
+    assert caught.value.field == "origin_limits"
+
+
+async def test_retries_timeouts_and_slots_are_cluster_settings(policies: SettingsService) -> None:
+    patch = SettingsPatch(
+        max_attempts=9, retry_delay=0.5, max_retry_delay=60, node_timeout=5, forget_after=100, slots=8
+    )
+    known = await policies.change(patch)
+    assert (known.max_attempts, known.retry_delay, known.max_retry_delay) == (9, 0.5, 60)
+    assert (known.node_timeout, known.forget_after, known.slots) == (5, 100, 8)
+    back = await policies.change(
+        SettingsPatch(max_attempts=None, retry_delay=None, node_timeout=None, forget_after=None, slots=None)
+    )
+    assert (back.max_attempts, back.retry_delay, back.max_retry_delay) == (5, 2, 60)
+    assert (back.node_timeout, back.forget_after, back.slots) == (None, None, None)
+
+
+@pytest.mark.parametrize(
+    ("patch", "field"),
+    [
+        (SettingsPatch(retry_delay=301), "retry_delay"),
+        (SettingsPatch(max_retry_delay=1), "max_retry_delay"),
+        (SettingsPatch(retry_delay=9, max_retry_delay=8), "retry_delay"),
+    ],
+)
+async def test_retry_delay_above_maximum_is_refused(
+    policies: SettingsService, patch: SettingsPatch, field: str
+) -> None:
+    with pytest.raises(InvalidInput, match="maximum retry delay") as caught:
+        await policies.change(patch)
+    assert caught.value.field == field
+
+
+@pytest.mark.parametrize(
+    ("field", "text"),
+    [
+        ("data_cap", "much"),
+        ("data_cap", "1,5 TB"),
+        ("time_zone", "../../etc/passwd"),
+        ("time_zone", "Europe"),
+        pytest.param("time_zone", "a." * 400 + "/b", id="time_zone-dots"),
+        ("notify", "syslog://localhost"),
+        ("notify", "mailto://me@example.org?%70gppub=/etc/passwd"),
+        ("notify", "ntfy://***abcdef"),
+        ("notify", "ntfy://" + "x" * 1000),
+        ("notify_on", "everything"),
+    ],
+    ids=lambda text: text[:20],
+)
+async def test_invalid_text_names_its_field(site: FakeSite, field: str, text: str) -> None:
+    with pytest.raises(InvalidInput) as caught:
+        await site.leader().services.settings.change(SettingsPatch(**{field: text}))
+    assert caught.value.field == field
+
+
+async def test_slow_hours_are_in_the_time_zone_of_the_cluster(site: FakeSite) -> None:
+    node, hour = site.leader(), (site.clock.now() // 3_600_000 + 9) % 24
+    for zone, slow in (("Asia/Tokyo", True), ("UTC", False)):
+        await node.services.settings.change(SettingsPatch(slow_hours=f"{hour:02}:00-{hour + 1:02}:00", time_zone=zone))
+        assert node.overviews.status().slow_mode is slow

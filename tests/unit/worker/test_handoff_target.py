@@ -1,0 +1,357 @@
+"""Hand-off of a partial download between two running workers, over a fake network."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster_node.state.commands import Assign, Cancel, Move, Release, Start, Submit, Unregister
+from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.worker import actual_state
+from ariacluster_node.worker import handoff as room
+from ariacluster_node.worker import worker as worker_module
+from tests.support.fake_peer_client import FakePeerClient
+from tests.support.fake_site import SPEC, FakeSite, SiteNode, until, working
+
+A, B, C = "a" * 16, "b" * 16, "c" * 16
+CONTROL = b"control"
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
+    monkeypatch.setattr(actual_state, "CHECK_INTERVAL_S", 0.005)
+    monkeypatch.setattr(room, "RETRY_DELAY_S", 0.005)
+
+
+@pytest.fixture
+def site() -> FakeSite:
+    return FakeSite()
+
+
+@pytest.fixture
+def peers(site: FakeSite) -> FakePeerClient:
+    return site.peers
+
+
+async def begun(site: FakeSite, source: SiteNode, task_id: str = A, data: bytes = b"12345") -> None:
+    """Run the task on `source` with some data downloaded."""
+    await site.commit(Submit(task_id, SPEC), Assign(task_id, 1, source.me.id, ""))
+    await until(lambda: source.row(task_id)() == "downloading")
+    source.folders.put(task_id, "f", data)
+    source.folders.put(task_id, "f.aria2", CONTROL)
+    source.downloader.progress(task_id, len(data), 2 * len(data))
+
+
+def hand(task_id: str, target: SiteNode, attempt: int = 2) -> Move:
+    return Move(task_id, attempt, target.me.id, "for the test", transfer=True)
+
+
+@contextlib.asynccontextmanager
+async def half_way(
+    site: FakeSite, peers: FakePeerClient, source: SiteNode, target: SiteNode, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[None]:
+    """Transfer part of the data and block the rest."""
+    monkeypatch.setattr(room, "FIRST_BLOCK", 2)
+    monkeypatch.setattr(room, "MIN_BLOCK", 2)
+    monkeypatch.setattr(room, "MAX_BLOCK_SIZE", 2)
+    write = target.folders.write
+
+    async def writing(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
+        await write(task_id, file, offset, data)
+        peers.unreachable.add(source.api_address)
+
+    async with working(source, target):
+        await begun(site, source, data=b"0123456789" * 10)
+        target.folders.write = writing  # type: ignore[method-assign]
+        await site.commit(hand(A, target))
+        await until(lambda: A in target.worker.progress() and target.worker.progress()[A].completed > 0)
+        target.folders.write = write  # type: ignore[method-assign]
+        yield
+
+
+async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    async with working(source, target):
+        await begun(site, source)
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+        assert target.task(A).data_node == target.me.id
+        assert target.folders.staging[A] == {"f": b"12345", "f.aria2": CONTROL}
+        assert A in target.downloader.jobs
+        await until(lambda: A not in source.folders.staging)
+        assert source.downloader.jobs == {}
+        target.downloader.complete(A, 10)
+    assert target.task(A).attempt == 2
+
+
+async def test_large_files_arrive_in_concurrent_blocks(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room, "FIRST_BLOCK", 1000)
+    monkeypatch.setattr(room, "MIN_BLOCK", 1000)
+    monkeypatch.setattr(room, "MAX_BLOCK_SIZE", 4000)
+    source, target, _ = await site.up("abc")
+    data = bytes(n % 251 for n in range(100_000))
+    async with working(source, target):
+        await begun(site, source, data=data)
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A]["f"] == data
+    assert max(length for *_, length in peers.blocks) == 4000, "a fast connection gets larger blocks"
+    assert peers.max_concurrent_blocks == room.BLOCKS_IN_FLIGHT
+    assert sum(length for *_, length in peers.blocks) == len(data) + len(CONTROL)
+
+
+async def test_source_that_still_writes_is_retried(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    async with working(target):
+        async with working(source):
+            await begun(site, source)
+        await site.commit(hand(A, target))  # the source's worker is stopped, so aria2 keeps writing
+        await until(lambda: target.worker.progress().get(A) is not None)
+        assert target.task(A).data_node == source.me.id
+        assert peers.blocks == []
+        async with working(source):
+            await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A]["f"] == b"12345"
+
+
+async def test_source_that_never_releases_is_abandoned(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room, "RELEASE_TIMEOUT_S", 0.05)
+    source, target, _ = await site.up("abc")
+    async with working(target):
+        async with working(source):
+            await begun(site, source)
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A] == {}, "it restarts from zero"
+
+
+async def test_source_without_data_is_abandoned_at_once(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    async with working(source, target):
+        await begun(site, source)
+        source.folders.staging[A].clear()
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A] == {}
+    assert target.task(A).data_node == target.me.id
+
+
+async def test_source_outside_cluster_is_abandoned_at_once(site: FakeSite, peers: FakePeerClient) -> None:
+    leader, target, source = await site.up("abc")
+    async with working(source):
+        await begun(site, source)
+    peers.unreachable.add(source.api_address)
+    async with working(target):
+        await site.commit(hand(A, target))
+        await until(lambda: A in target.worker.progress())
+        assert target.row(A)() == "queued"
+        assert await leader.replica.propose([Unregister(source.me.id)]) == [None]
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A] == {}
+
+
+async def test_task_survives_lost_source(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room, "STALL_TIMEOUT_S", 0.1)
+    source, target, _ = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch):
+        await until(lambda: target.row(A)() == "downloading")
+        assert target.folders.staging[A] == {}
+
+
+async def test_transfer_continues_when_source_returns(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, _ = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch):
+        shown = target.worker.progress()[A]
+        assert (shown.attempt, shown.total, shown.active) == (2, 100 + len(CONTROL), True)
+        assert 0 < shown.completed < 100
+        assert shown.speed > 0
+        peers.unreachable.clear()
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A]["f"] == b"0123456789" * 10
+    assert len(peers.blocks) == len(set(peers.blocks)), "nothing came twice"
+
+
+async def test_damaged_blocks_are_requested_again(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    bad = 2
+
+    def damage(data: bytes) -> bytes:
+        nonlocal bad
+        bad -= 1
+        return data[::-1] if bad >= 0 else data
+
+    peers.damage = damage
+    async with working(source, target):
+        await begun(site, source)
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    assert bad < 0
+    assert target.folders.staging[A]["f"] == b"12345"
+
+
+async def test_ended_attempt_stops_transfer(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, third = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch), working(third):
+        await site.commit(hand(A, third, 3))
+        await until(lambda: A not in target.folders.staging and A not in target.worker.progress())
+        peers.unreachable.clear()
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.task(A).node == third.me.id
+    assert third.folders.staging[A]["f"] == b"0123456789" * 10
+    assert target.downloader.added == []
+
+
+async def test_canceled_task_leaves_no_files(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, _ = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch):
+        await site.commit(Cancel(A))
+        await until(lambda: not target.folders.staging and not source.folders.staging)
+        await until(lambda: target.worker.progress() == {})
+
+
+async def test_new_attempt_without_data_starts_over(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, _ = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch):
+        await site.commit(Release(A, 2, "lost"), Assign(A, 3, target.me.id, ""))
+        await until(lambda: target.row(A)() == "downloading")
+        assert target.folders.staging[A] == {}
+        assert target.task(A).attempt == 3
+
+
+async def test_restarted_worker_restarts_transfer(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, _ = await site.up("abc")
+    async with half_way(site, peers, source, target, monkeypatch):
+        pass
+    peers.unreachable.clear()
+    target.renewed_worker()
+    async with working(source, target):
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A]["f"] == b"0123456789" * 10
+
+
+async def test_disk_error_abandons_transfer(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    write = target.folders.write
+
+    async def refuse(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
+        raise Unavailable("The disk is full.")
+
+    async with working(source, target):
+        await begun(site, source)
+        target.folders.write = refuse  # type: ignore[method-assign]
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    target.folders.write = write  # type: ignore[method-assign]
+    assert target.folders.staging[A] == {}
+
+
+async def test_transfer_ends_after_partial_is_deleted(site: FakeSite, peers: FakePeerClient) -> None:
+    source, target, _ = await site.up("abc")
+    open_folder, tried = target.folders.open, 0
+
+    async def counted(task_id: str, *, discard_existing: bool) -> Path:
+        nonlocal tried
+        tried += discard_existing
+        return await open_folder(task_id, discard_existing=discard_existing)
+
+    target.folders.open = counted  # type: ignore[method-assign]
+    async with working(source, target):
+        await begun(site, source)
+        target.folders.refusal = "The disk is full."
+        await site.commit(hand(A, target))
+        await until(lambda: tried >= 3)
+        assert not target.worker.progress()[A].completed
+        assert target.task(A).data_node == source.me.id
+        target.folders.refusal = ""
+        await until(lambda: target.row(A)() == "downloading")
+
+
+async def test_slow_network_does_not_abandon_transfer(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(room, "STALL_TIMEOUT_S", 1.0)
+    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK_SIZE"):
+        monkeypatch.setattr(room, block, 10)
+    source, target, _ = await site.up("abc")
+    read, one = peers.read_partial, asyncio.Lock()
+
+    async def slow(api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int) -> bytes:
+        async with one:
+            await asyncio.sleep(0.06)  # longer than the timeout in total
+        return await read(api_address, task_id, attempt, file, offset, length)
+
+    peers.read_partial = slow  # type: ignore[method-assign]
+    async with working(source, target):
+        await begun(site, source, data=b"0123456789" * 20)
+        await site.commit(hand(A, target))
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A]["f"] == b"0123456789" * 20
+
+
+async def test_two_transfers_run_and_others_wait(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target, _ = await site.up("abc")
+    wanted: set[str] = set()
+    look = peers.describe_partial
+
+    async def looked(api_address: str, task_id: str, attempt: int) -> Partial:
+        wanted.add(task_id)
+        return await look(api_address, task_id, attempt)
+
+    peers.describe_partial = looked  # type: ignore[method-assign]
+    async with working(target):
+        async with working(source):
+            for task_id in (A, B):
+                await begun(site, source, task_id)
+            await site.commit(Submit(C, SPEC), Assign(C, 1, source.me.id, ""), Start(C, 1))
+        peers.unreachable.add(source.api_address)
+        await site.commit(*(hand(task_id, target) for task_id in (A, B, C)))
+        await until(lambda: set(target.worker.progress()) == {A, B, C} and len(wanted) == room.MAX_TRANSFERS)
+        peers.unreachable.clear()
+        async with working(source):
+            await until(lambda: all(target.task(t).data_node == target.me.id for t in (A, B, C)))
+    assert wanted == {A, B, C}
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, is_lost: bool) -> None:
+    _, target, source = await site.up("abc")
+    describe, asked, listed = source.folders.describe_partial, asyncio.Event(), asyncio.Event()
+
+    async def describe_slowly(task_id: str) -> Partial | None:
+        asked.set()
+        await listed.wait()
+        return await describe(task_id)
+
+    source.folders.describe_partial = describe_slowly  # type: ignore[method-assign]
+    async with working(source, target):
+        await begun(site, source)
+        await site.commit(hand(A, target))
+        await asked.wait()
+        if is_lost:
+            await site.commit(Unregister(source.me.id))
+        else:
+            listed.set()
+        await until(lambda: target.row(A)() == "downloading")
+    assert target.folders.staging[A].get("f") == (None if is_lost else b"12345")

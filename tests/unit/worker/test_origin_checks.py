@@ -1,0 +1,100 @@
+import asyncio
+
+import pytest
+
+from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task_validation import is_document
+from ariacluster_node.aria2.origin_probe import Probe
+from ariacluster_node.worker import origin_checks as room
+from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, CheckResult, file_changed
+from tests.support.fake_downloads import FakeDownloadStorage
+from tests.support.fake_origins import FakeOriginProbe
+from tests.support.fake_site import until
+
+URL = "http://origin/file.bin"
+PROBE = Probe(status=200, size=7)
+
+
+def row(number: int = 1, *urls: str, attempt: int = 1, size: int = 0, validator: str = "") -> Task:
+    spec = TaskSpec(urls=urls or (URL,))
+    return Task(
+        id=f"{number:016x}",
+        spec=spec,
+        seq=1,
+        attempt=attempt,
+        size=size,
+        validator=validator,
+        created_at=0,
+        updated_at=0,
+    )
+
+
+async def test_result_is_kept_until_taken() -> None:
+    asking, known = BackgroundChecks(FakeOriginProbe({URL: PROBE}), FakeDownloadStorage()), asyncio.Event()
+    async with asyncio.TaskGroup() as group:
+        asking.attach(group, known.set)
+        assert asking.result(CheckKind.SOURCE, row()) is None
+        await known.wait()
+        assert asking.result(CheckKind.SOURCE, row()) == CheckResult(PROBE)
+
+
+async def test_unwanted_checks_are_cancelled() -> None:
+    origins = FakeOriginProbe({URL: PROBE})
+    asking = BackgroundChecks(origins, FakeDownloadStorage())
+    async with asyncio.TaskGroup() as group:
+        asking.attach(group, lambda: None)
+        origins.hold()
+        for task in (row(1), row(2), row(2, attempt=2)):
+            asking.result(CheckKind.SOURCE, task)
+        await until(lambda: origins.in_flight == 3)
+        asking.keep_only({(row(2).id, 2)})
+        await until(lambda: origins.in_flight == 1)
+        origins.unblock()
+        await until(lambda: asking.result(CheckKind.SOURCE, row(2, attempt=2)) == CheckResult(PROBE))
+
+
+async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "MAX_CONCURRENT_CHECKS", 3)
+    origins = FakeOriginProbe({URL: PROBE})
+    asking = BackgroundChecks(origins, FakeDownloadStorage())
+    async with asyncio.TaskGroup() as group:
+        asking.attach(group, lambda: None)
+        rows = [row(number) for number in range(10)]
+        for task in rows:
+            asking.result(CheckKind.SOURCE, task)
+        await until(lambda: len(origins.asked) == 10 and not origins.in_flight)
+        assert [asking.result(CheckKind.SOURCE, task) for task in rows] == [CheckResult(PROBE)] * 10
+    assert origins.most == 3
+
+
+@pytest.mark.parametrize(
+    ("task", "probe", "another"),
+    [
+        (row(size=7, validator="a"), None, False),
+        (row(size=7, validator="a"), Probe(status=200, size=7, validator="a"), False),
+        (row(size=7, validator="a"), Probe(status=200), False),
+        (row(), Probe(status=200, size=8, validator="b"), False),
+        (row(size=7, validator="a"), Probe(status=200, size=8, validator="a"), True),
+        (row(size=7, validator='etag:"a"'), Probe(status=200, size=8, validator='etag:"a"'), False),
+        (row(size=7, validator="a"), Probe(status=200, size=7, validator="b"), True),
+        (row(size=7), Probe(status=206, size=8, validator="b"), True),
+        (row(size=7), Probe(status=404, size=8), False),
+        (row(size=7), Probe(status=302, size=8), False),
+    ],
+)
+def test_changed_file_is_detected(task: Task, probe: Probe | None, another: bool) -> None:
+    assert file_changed(task, probe) is another
+
+
+@pytest.mark.parametrize(
+    ("url", "document"),
+    [
+        (URL, False),
+        ("http://origin/a.torrent", True),
+        ("http://origin/a.Meta4?x=y", True),
+        ("magnet:?xt=urn:btih:0", True),
+        ("http://origin/a.torrent.zip", False),
+    ],
+)
+def test_document_links_are_recognized(url: str, document: bool) -> None:
+    assert any(map(is_document, row(1, url).spec.urls)) is document
