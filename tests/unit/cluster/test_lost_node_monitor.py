@@ -6,8 +6,8 @@ import pytest
 from ariacluster.domain.history import Kind
 from ariacluster.domain.member import StatusReport
 from ariacluster.domain.settings import ClusterSettings
+from ariacluster_node.cluster import lost_members
 from ariacluster_node.cluster.lost_members import LostNodeMonitor
-from ariacluster_node.scheduler import loop as leader_module
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fake_site import FakeSite, SiteNode, until
@@ -17,7 +17,7 @@ TIMEOUT, FORGET = 20.0, 100.0
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_module, "MEMBER_CHECK_INTERVAL_S", 0.002)
+    monkeypatch.setattr(lost_members, "MEMBER_CHECK_INTERVAL_S", 0.002)
 
 
 class Looks:

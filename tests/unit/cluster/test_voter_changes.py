@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 import pytest
 
 from ariacluster.domain.errors import UnknownOutcome
+from ariacluster_node.cluster import voter_changes
 from ariacluster_node.cluster.voter_changes import VoterManager
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
-from ariacluster_node.scheduler import loop as leader_module
 from ariacluster_node.state.commands import Register, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fake_site import FakeSite, SiteNode, turns, until
@@ -15,7 +15,7 @@ from tests.support.fake_site import FakeSite, SiteNode, turns, until
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_module, "VOTER_INTERVAL", 0.005)
+    monkeypatch.setattr(voter_changes, "VOTER_INTERVAL", 0.005)
     look = VoterManager._assess
 
     def counted(self: VoterManager) -> list[PeerStatus]:
@@ -92,7 +92,7 @@ async def test_interruption_restarts_count(site: FakeSite) -> None:
 
 
 async def test_lagging_node_is_not_stable(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_module, "MAX_LAG_ENTRIES", 0)
+    monkeypatch.setattr(voter_changes, "MAX_LAG_ENTRIES", 0)
     wanted: list[str] = []
     leader = site.nodes["m"].consensus
     real = leader.add_voter
@@ -290,7 +290,7 @@ async def test_other_stopping_nodes_keep_vote(requested_by: str) -> None:
 
 
 async def test_release_has_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leader_module, "RELEASE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(voter_changes, "RELEASE_TIMEOUT_S", 0.05)
     async with pair() as site:
         goes, stays = site.nodes["n"], site.nodes["m"]
 
