@@ -1,4 +1,11 @@
-"""The part that the node, the web app and the command line share. It imports neither of them."""
+"""The command line, and the code that it shares with the web app and the node.
+
+Entry point: `__main__.py`. The packages are layers: `cli` uses `client`, which uses `protocol`, which uses `domain`.
+
+Invariants:
+- Nothing here imports the node or the web app, and code that only the node needs is not here.
+- Texts for users are codes with values (`messages.py`), so that each program shows them in its user's language.
+"""
 
 __version__ = "0.1.0"
 """The version of all programs. pyproject.toml reads it here: looking it up in the installed package takes 10 ms."""

@@ -1,1 +1,8 @@
-"""HTTP client for a node, used by the CLI and the web app."""
+"""HTTP client for a node, used by the CLI and the web app.
+
+Entry point: `NodeClient` in `client.py`; `events.py` follows changes.
+
+Invariants:
+- Responses are typed resources, and failures are the errors of `domain/errors.py`.
+- A request is repeated only if that can't apply it twice.
+"""

@@ -1,1 +1,8 @@
-"""Requests, responses and messages that leave a process."""
+"""The HTTP API as both sides see it, and the checks that the node and the web app apply to every request.
+
+Entry point: `routes.py` has the paths, `requests.py` and `resources.py` the bodies.
+
+Invariants:
+- Server and client use the same types, and the OpenAPI document is generated from them.
+- Errors are RFC 9457 problem documents with a stable `code` (`problems.py`).
+"""

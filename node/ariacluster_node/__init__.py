@@ -1,4 +1,9 @@
-"""The daemon, one process per machine. See `node/README.md`."""
+"""The node: one process per machine, with one package per feature.
+
+Entry point: `main.py` reads the flags, `node.py` starts and stops the node, and `wiring.py` connects its parts.
+
+Invariants: see `ARCHITECTURE.md`.
+"""
 
 import importlib
 import sys

@@ -14,7 +14,9 @@ from tests.support.docs import DOCS, GENERATED, MEANING, task_states
 
 ROOT = DOCS.parent
 FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "tests", "ui")]
+FILES = [file.as_posix() for file in (*ROOT.iterdir(), *(file for folder in FOLDERS for file in folder.rglob("*")))]
 PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in folder.rglob("*.md"))]
+PACKAGES = [file for name in ("ariacluster", "node", "ui") for file in (ROOT / name).rglob("__init__.py")]
 every_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 END_AFTER_PARSING = """
@@ -47,12 +49,16 @@ def test_relative_links_resolve(page: Path) -> None:
     assert [link for link in relative if not _resolves(page, link)] == []
 
 
-@every_page
+@pytest.mark.parametrize("package", PACKAGES, ids=lambda file: str(file.parent.relative_to(ROOT)))
+def test_package_is_described_and_small(package: Path) -> None:
+    assert re.match(r'"""[^"]+Entry point: [^"]+Invariants:', package.read_text("utf-8"))
+    assert len(list(package.parent.glob("*.py"))) <= 25
+
+
+@pytest.mark.parametrize("page", PAGES + PACKAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_file_names_exist(page: Path) -> None:
     names = set(re.findall(r"`([\w./-]+\.(?:py|js|css|cfg))`", _prose(page)))
-    files = [f"/{file.relative_to(ROOT)}" for folder in FOLDERS for file in folder.rglob("*")]
-    files += [f"/{file.name}" for file in ROOT.iterdir()]
-    assert [name for name in names if not any(file.endswith(f"/{name}") for file in files)] == []
+    assert [name for name in names if not any(file.endswith(f"/{name}") for file in FILES)] == []
 
 
 def _prose(page: Path) -> str:

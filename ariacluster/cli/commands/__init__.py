@@ -1,1 +1,7 @@
-"""One module per command or command group. `cli/main.py` imports a module when its command runs."""
+"""One module per command or command group.
+
+Entry point: `cli/main.py` imports a module when its command runs.
+
+Invariants:
+- No command pays for the imports of another, because shells run the program for each completion.
+"""

@@ -1,5 +1,9 @@
 """aria2's RPC interface for the whole cluster: JSON-RPC over HTTP and WebSocket, and XML-RPC.
 
-Source: aria2 manual, "RPC INTERFACE"; details that it leaves open are as in aria2 1.37. `docs/clients.md` lists the
-differences.
+Entry point: `routes.py` receives the calls, and `methods.py` answers them from the same services as the REST API.
+
+Invariants:
+- Results and error texts are those of aria2 1.37 (aria2 manual, "RPC INTERFACE"); `docs/clients.md` lists the differences.
+  `test_aria2_side_by_side.py` compares them with a real aria2c.
+- A request has a budget of calls, bytes and time.
 """

@@ -1,5 +1,8 @@
-"""`ariacluster doctor`: find problems with this machine and its cluster. Like `main`, it may import every adapter.
+"""`ariacluster doctor`: find problems with this machine and its cluster, even when no node runs.
 
-Each check has two steps: an `inspect_…` function collects facts and changes nothing, and a pure `evaluate_…` function turns
-them into findings. `checks` runs them in order, each with a time limit.
+Entry point: `checks.py` runs the checks in order, each with a time limit.
+
+Invariants:
+- An `inspect_…` function collects facts and changes nothing; a pure `evaluate_…` function turns them into findings.
+- A check that fails becomes a finding, and the others go on.
 """

@@ -1,0 +1,9 @@
+"""Decide which node downloads which task, and at what speed.
+
+Entry point: `loop.py` runs on the leader and proposes the result of `decisions.py`.
+
+Invariants:
+- A decision depends only on the state and the nodes' reports, so a new leader continues where the old one stopped.
+- Its cost follows the tasks that it assigns, not those that wait.
+- Every pending task can say why it waits (`placement.py`).
+"""

@@ -1,0 +1,9 @@
+"""The process and its machine: configuration, logs, clocks, sockets, signals and child processes.
+
+Entry point: `config.py` has the node's settings; `lifecycle.py` runs the background services.
+
+Invariants:
+- Logs never contain secrets (`credentials.py` decides what they are).
+- Child processes get no home folder and only a few variables (`child_environment.py`).
+- If the event loop hangs for a minute, the node exits with a traceback, unless it only waits for somebody to read its output.
+"""

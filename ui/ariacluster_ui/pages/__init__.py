@@ -1,4 +1,10 @@
-"""The pages and their paths. Everything else that a page shows, such as filters, is in the query of its URL."""
+"""The pages and their paths, one module each.
+
+Entry point: each module's `routes`, collected here.
+
+Invariants:
+- Everything else that a page shows, such as filters, is in the query of its URL, so a reload loses nothing.
+"""
 
 from collections.abc import Callable
 from typing import Any

@@ -1,1 +1,7 @@
-"""Discovery of nodes over multicast DNS. The only adapter that imports zeroconf."""
+"""Announce this node and find the others over multicast DNS.
+
+Entry point: `discovery.py`.
+
+Invariants:
+- Anybody on the LAN can send records, so they are only hints. Records that differ from our format are ignored.
+"""
