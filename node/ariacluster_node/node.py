@@ -1,19 +1,14 @@
-"""One node of the cluster: creates and connects all its parts, runs them, and stops them in reverse order.
-
-This is the only module that names every adapter.
-"""
+"""Start and stop one node: open its folders, ports, aria2 and consensus, and run the services of `wiring.py` on them."""
 
 import asyncio
 import contextlib
 import os
-import secrets
 import socket
 from functools import partial
 from typing import Any
 
 import msgspec
 import structlog
-from aiohttp import web
 
 from ariacluster import __version__
 from ariacluster.client import local_nodes
@@ -23,57 +18,24 @@ from ariacluster.domain.member import Member, host_port
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node import terminal
-from ariacluster_node.api import events as events_api
-from ariacluster_node.api import files as files_api
-from ariacluster_node.api import limits, peer_files
-from ariacluster_node.api import metrics as metrics_api
-from ariacluster_node.api.app import make_app
-from ariacluster_node.api.http import Services
-from ariacluster_node.api.metrics import Counters
+from ariacluster_node.api import limits
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy, node_proxies
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Resolver, trusted
-from ariacluster_node.aria2_rpc import routes as aria2_rpc
 from ariacluster_node.aria2_rpc import secret as rpc_secret
-from ariacluster_node.aria2_rpc.lists import TaskLists
-from ariacluster_node.aria2_rpc.live_details import Details
-from ariacluster_node.aria2_rpc.methods import Aria2Methods
-from ariacluster_node.aria2_rpc.notifications import Notifier
-from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
-from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.lost_members import LostNodeMonitor
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
-from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.cluster.peer_client import HttpPeerClient
-from ariacluster_node.cluster.status import Overview
-from ariacluster_node.cluster.voter_changes import VoterManager
-from ariacluster_node.cluster_settings import SettingsService
-from ariacluster_node.events.history_query import HistoryService
-from ariacluster_node.events.hub import EventHub
 from ariacluster_node.events.notification_sender import AppriseSender
-from ariacluster_node.events.notifications import Notifications
-from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
-from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
-from ariacluster_node.files.share_links import ShareLinks
-from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.raft.consensus import PySyncObjConsensus
-from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.state.commands import COMMAND_VERSION
-from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
-from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.download_folder import SAVED_FILE
-from ariacluster_node.storage.incoming_copies import IncomingFolder
 from ariacluster_node.storage.published_files import FileList, PublishedFiles
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system import lifecycle, listening_sockets, logs, webapp_process
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.config import Settings
@@ -81,19 +43,7 @@ from ariacluster_node.system.machine import LocalMachine, host_name, local_addre
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_addresses import PeerAddresses
 from ariacluster_node.system.systemd import SystemdNotifier
-from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.bulk_actions import Bulk
-from ariacluster_node.tasks.forwarding import Forwarder
-from ariacluster_node.tasks.owner_links import OwnerLinks
-from ariacluster_node.tasks.query import TaskIndex, TaskQuery
-from ariacluster_node.tasks.submit import Submissions
-from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
-from ariacluster_node.worker.heartbeats import Heartbeats
-from ariacluster_node.worker.incidents import Incidents
-from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
-from ariacluster_node.worker.usage_meter import UsageMeter
-from ariacluster_node.worker.worker import Worker
+from ariacluster_node.wiring import Adapters, Wiring
 
 log = structlog.get_logger()
 
@@ -126,8 +76,7 @@ class Node:
         self._open_sockets()
         await self._start_downloader()
         await self._start_http_clients()
-        self._create_cluster_services()
-        self._create_task_services()
+        self._create_services()
         await self._start_api()
         await self._start_discovery()
         self._supervisor.ready()
@@ -136,13 +85,7 @@ class Node:
 
     async def run(self) -> None:
         """Join or create a cluster and work in it until cancelled. Raise `FatalError` if the node cannot go on."""
-        services = [
-            lifecycle.exit_if_loop_hangs,
-            self._event_hub.run,
-            self._counters.run,
-            self._supervisor.run,
-            Incidents(self._replica, self._worker, self._downloader, self._clock).run,
-        ]
+        services = [lifecycle.exit_if_loop_hangs, self._supervisor.run, *self._wiring.node_services()]
         async with lifecycle.background_tasks(self._run_in_clusters(), *map(lifecycle.keep_running, services)):
             # The web app stops first, so that the node still carries out what a user has just asked for.
             await (self._run_web_app(self._ui_socket) if self._ui_socket else asyncio.Event().wait())
@@ -155,36 +98,35 @@ class Node:
 
     async def _open_data_folder(self) -> None:
         settings = self._settings = await asyncio.to_thread(listening_sockets.choose_ports, self._settings)
-        self._state_store = NodeState(settings.data_folder)
-        await self._state_store.lock()
-        self._cleanup.push_async_callback(self._state_store.unlock)
-        self._node_id = await self._state_store.identity()
+        self._node_state = NodeState(settings.data_folder)
+        await self._node_state.lock()
+        self._cleanup.push_async_callback(self._node_state.unlock)
+        self._node_id = await self._node_state.identity()
         self._name = settings.name or host_name()
         logs.bind(on=self._name, on_id=self._node_id)
         log.info(
             "starting", version=__version__, data=str(settings.data_folder), downloads=str(settings.download_folder)
         )
-        self._saved_membership = await self._state_store.membership()
+        self._saved_membership = await self._node_state.membership()
         _check_cluster_name(self._saved_membership, settings)
-        await self._state_store.check_log(self._saved_membership)
-        self._saved_permissions = await self._state_store.permissions()
+        await self._node_state.check_log(self._saved_membership)
+        self._saved_permissions = await self._node_state.permissions()
 
     async def _open_download_folder(self) -> None:
         settings = self._settings
         self._file_list = FileList(settings.data_folder / "files.sqlite")
         self._cleanup.callback(self._file_list.close)
-        self._folders = LocalDownloadStorage(
+        self._storage = LocalDownloadStorage(
             settings.download_folder, self._node_id, settings.data_folder / SAVED_FILE, self._file_list
         )
-        self._published = PublishedFiles(settings.download_folder, self._node_id, self._file_list)
         self._folder_markers: tuple[str, ...] = ()
         if settings.witness:
             return
         # A node whose disk is not mounted starts anyway: it reports the problem and works once the disk is back.
-        if (problem := await self._folders.problem()) and not await self._folders.is_away():
+        if (problem := await self._storage.problem()) and not await self._storage.is_away():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
             raise StartFailed(f"{problem} {advice}", field="dir")
-        self._folder_markers = await self._folders.markers()
+        self._folder_markers = await self._storage.markers()
 
     def _open_sockets(self) -> None:
         self._api_sockets = [
@@ -219,9 +161,9 @@ class Node:
 
     async def _start_downloader(self) -> None:
         settings = self._settings
-        self._names = Resolver()
+        self._resolver = Resolver()
         self._egress = EgressProxy(
-            self._names.addresses, allow_local=settings.allow_local, proxies=node_proxies(settings.proxy, os.environ)
+            self._resolver.addresses, allow_local=settings.allow_local, proxies=node_proxies(settings.proxy, os.environ)
         )
         self._downloader: Downloader = NoDownloader()
         if not settings.witness:
@@ -247,21 +189,21 @@ class Node:
         for port in (settings.port, settings.consensus_port):
             self._cleanup.enter_context(local_nodes.marked(settings.cluster, port))
         self._peer_addresses = PeerAddresses(
-            lambda: self._local_node.member.address,
+            lambda: self._wiring.local_node.member.address,
             settings.join,
             partial(_neighbors, settings.cluster),
             partial(local_nodes.is_marked, settings.cluster),
         )
         self._peer_client = HttpPeerClient(self._peer_addresses)
-        self._origin_client = HttpOriginProbe(
+        self._origin_probe = HttpOriginProbe(
             self._clock,
-            self._names,
+            self._resolver,
             allow_local=self._settings.allow_local,
             tls=trusted(self._settings.ca_file) if self._settings.check_certificate else False,
             behind_proxy=bool(self._settings.proxy),
             proxies_for=self._egress.proxies_for,
         )
-        for client in (self._peer_client, self._origin_client):
+        for client in (self._peer_client, self._origin_probe):
             await client.start()
             self._cleanup.push_async_callback(client.stop)
 
@@ -286,155 +228,40 @@ class Node:
             download_folder="" if settings.witness else os.fsencode(settings.download_folder).decode(errors="replace"),
         )
 
-    def _create_cluster_services(self) -> None:
-        """Create the services that find, join and lead a cluster."""
-        settings, clock = self._settings, self._clock
-        self._replica = Replica(self._node_id, clock)
-        self._replica.knows_time.clear()
-        logs.name_nodes(lambda node: self._replica.table.name_of(node))
-        self._node_status = NodeStatusTable(self._replica, clock)
-        self._credentials = CredentialStore(SivCipher(), lambda: self._peer_client.key)
-        self._discovery = ZeroconfDiscovery(settings.bind) if settings.mdns else None
-        self._lan = DiscoveredNodes(self._discovery, self._peer_client, clock, lambda: self._local_node.announcement())
-        self._local_node = LocalNode(
-            self._create_member(),
-            settings.cluster,
-            self._saved_membership,
-            self._replica,
-            self._lan,
-            self._state_store,
-            current_address=partial(asyncio.to_thread, local_address, settings.bind)
-            if settings.bind in ANY_ADDRESS
-            else None,
-            invited=bool(settings.join),
-        )
-        self._bootstrap = Bootstrap(
-            self._local_node,
-            self._lan,
-            self._peer_client,
-            clock,
-            multicast=settings.mdns,
-            invited_by=tuple(settings.join),
-        )
-        self._cluster_merge = ClusterMerge(
-            self._local_node, self._replica, self._lan, self._bootstrap, self._state_store, clock, self._credentials
-        )
-        self._voter_manager = VoterManager(self._replica, clock)
-        self._lost_node_monitor = LostNodeMonitor(
-            self._replica,
-            self._node_status,
-            clock,
-            node_timeout=settings.node_timeout,
-            forget_after=settings.forget_after,
-        )
-        self._task_scheduler = TaskScheduler(
-            self._replica, self._node_status, clock, node_timeout=settings.node_timeout
-        )
-
-    def _create_task_services(self) -> None:
-        """Create the services that check, download and report tasks."""
-        settings, replica, clock = self._settings, self._replica, self._clock
-        me = self._local_node.member
+    def _create_services(self) -> None:
+        settings = self._settings
         has_proxy = any(value for key, value in node_proxies(settings.proxy, os.environ).items() if key != "no-proxy")
-        self._owner_links = OwnerLinks(
-            replica,
-            me,
-            self._credentials,
-            self._saved_permissions,
-            save=self._state_store.save_permissions,
-            # Its own resolver, so that its lookups leave room for those of downloads.
-            lookup=None if has_proxy else Resolver().addresses,
-            names=KnownHosts(settings.allow_host),
-        )
-        origin_probe = DecryptingOriginProbe(self._origin_client, self._credentials)
-        self._documents = Documents(
-            replica, DocumentFolder(settings.data_folder / "documents"), self._peer_client, clock
-        )
-        self._usage = UsageMeter(replica, clock)
-        self._notifications = Notifications(replica, self._credentials, AppriseSender(allow_local=settings.allow_local))
-        self._copy_scheduler = CopyScheduler(replica, self._node_status, self._peer_client)
-        self._downloader = CopyDownloader(self._downloader, replica, self._peer_client, IncomingFolder)
-        self._cleanup.push_async_callback(self._downloader.stop)
-        self._worker = Worker(
-            replica,
-            self._downloader,
-            self._folders,
-            # Not shared with the heartbeats: it measures CPU use from one call to the next.
-            machine=LocalMachine(settings.download_folder),
-            checks=BackgroundChecks(origin_probe, self._folders, self._owner_links.servers_of),
-            secrets=self._credentials,
-            documents=self._documents,
-            usage=self._usage,
-            me=me,
-            local_servers=self._owner_links.servers_of,
-            handoffs=HandoffTarget(replica, self._folders, self._peer_client),
-        )
-        self._heartbeats = Heartbeats(
-            replica,
-            self._node_status,
-            self._local_node,
-            self._worker,
-            self._downloader,
-            LocalMachine(settings.data_folder if settings.witness else settings.download_folder),
-            self._peer_client,
-            clock,
-        )
-
-    def _create_api_services(self) -> Services:
-        replica, clock = self._replica, self._clock
-        self._history = HistoryService(replica)
-        node_actions = NodeActions(replica, self._node_status, clock)
-        owner_links = None if self._settings.allow_local or self._settings.witness else self._owner_links
-        submissions = Submissions(replica, self._local_node, clock, self._credentials, self._documents, owner_links)
-        tasks = TaskActions(replica, self._node_status, submissions, clock)
-        task_query = TaskQuery(replica, tasks, node_actions, TaskIndex(replica, self._node_status, clock), clock)
-        return Services(
+        find_address = partial(asyncio.to_thread, local_address, settings.bind)
+        adapters = Adapters(
+            clock=self._clock,
+            downloader=self._downloader,
+            storage=self._storage,
+            published_files=PublishedFiles(settings.download_folder, self._node_id, self._file_list),
+            node_state=self._node_state,
+            peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
-            owner_token=secrets.token_hex(32),
-            tasks=tasks,
-            members=node_actions,
-            overview=Overview(
-                replica, self._node_status, node_actions, self._local_node, self._cluster_merge, self._lan, clock
-            ),
-            replica=replica,
-            local_node=self._local_node,
-            cluster_merge=self._cluster_merge,
-            heartbeats=self._heartbeats,
-            settings=SettingsService(replica, self._credentials),
-            usage=self._usage,
-            notifications=self._notifications,
-            history=self._history,
-            task_query=task_query,
-            submissions=submissions,
-            bulk_actions=Bulk(replica, task_query, tasks, node_actions),
-            forwarder=Forwarder(
-                replica, self._local_node, node_actions, tasks, self._downloader, self._peer_client, self._documents
-            ),
+            discovery=ZeroconfDiscovery(settings.bind) if settings.mdns else None,
+            origin_probe=self._origin_probe,
+            notification_sender=AppriseSender(allow_local=settings.allow_local),
+            cluster_key=lambda: self._peer_client.key,
+            create_machine=LocalMachine,
+            current_address=find_address if settings.bind in ANY_ADDRESS else None,
+            # A separate resolver, so that these lookups leave room for those of downloads.
+            lookup=None if has_proxy else Resolver().addresses,
         )
+        self._wiring = Wiring(
+            settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
+        )
+        self._cleanup.push_async_callback(self._wiring.copy_downloader.stop)
+        self._wiring.replica.knows_time.clear()
+        logs.name_nodes(lambda node: self._wiring.replica.table.name_of(node))
 
     async def _start_api(self) -> None:
-        services = self._create_api_services()
-        self._event_hub = EventHub(
-            self._replica,
-            self._node_status,
-            self._local_node,
-            services.overview,
-            services.tasks,
-            services.history,
-        )
-        self._counters = Counters(self._replica)
-        application = make_app(services, guard=self._create_guard())
-        events_api.add_routes(application, self._event_hub)
-        metrics_api.add_routes(application, self._counters, self._event_hub)
-        peer_files.add_document_routes(application, self._documents)
-        files = TaskFiles(self._replica, services.overview, self._downloader, self._published, self._peer_client)
-        share_links = ShareLinks(self._replica, self._clock, lambda: self._peer_client.key)
-        files_api.add_routes(application, files, share_links)
-        peer_files.add_copy_routes(application, FileSender(self._replica, files))
-        peer_files.add_partial_routes(application, HandoffSource(self._replica, self._folders, self._worker.writes))
-        self._add_aria2_rpc(application, services)
-        await self._cleanup.enter_async_context(limits.running_server(application, *self._api_sockets))
-        self._cleanup.enter_context(local_nodes.registered(self._describe(), services.owner_token))
+        if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
+            log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
+        app = self._wiring.create_app(self._create_guard())
+        await self._cleanup.enter_async_context(limits.running_server(app, *self._api_sockets))
+        self._cleanup.enter_context(local_nodes.registered(self._describe(), self._wiring.services.owner_token))
 
     def _create_guard(self) -> RequestGuard:
         settings = self._settings
@@ -450,14 +277,6 @@ class Node:
             has_rpc_secret=bool(settings.rpc_secret),
         )
 
-    def _add_aria2_rpc(self, application: web.Application, services: Services) -> None:
-        if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
-            log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
-        lists = TaskLists(self._replica, self._node_status, self._clock)
-        details = Details(services, lists, self._documents)
-        methods = Aria2Methods(services, lists, details, secret=self._settings.rpc_secret)
-        aria2_rpc.add_routes(application, methods, Notifier(self._replica))
-
     def _describe(self) -> RunningNode:
         settings = self._settings
         host = _local_hosts(self._bound_to)[0]
@@ -469,9 +288,9 @@ class Node:
         )
 
     async def _start_discovery(self) -> None:
-        if self._discovery is not None:
-            await self._discovery.start(self._local_node.announcement())
-            self._cleanup.push_async_callback(self._discovery.stop)
+        if (discovery := self._wiring.adapters.discovery) is not None:
+            await discovery.start(self._wiring.local_node.announcement())
+            self._cleanup.push_async_callback(discovery.stop)
 
     # -- run ----------------------------------------------------------------------------------------------------
 
@@ -487,60 +306,46 @@ class Node:
 
     async def _run_in_clusters(self) -> None:
         """Work in one cluster after the other: clusters can merge."""
-        membership = await lifecycle.keep_running(self._bootstrap.run)
-        await self._state_store.tidy(membership.cluster_id)
-        self._replica.import_done = await self._state_store.pending_import(membership.cluster_id) is None
+        membership = await lifecycle.keep_running(self._wiring.bootstrap.run)
+        await self._node_state.tidy(membership.cluster_id)
+        self._wiring.replica.import_done = await self._node_state.pending_import(membership.cluster_id) is None
         while True:
-            await self._cluster_merge.switch_to(await self._run_in_cluster())
+            await self._wiring.cluster_merge.switch_to(await self._run_in_cluster())
 
     async def _run_in_cluster(self) -> Membership:
         """Take part in the current cluster. Return the membership of the next one when this node has to move there."""
         consensus = self._create_consensus()
         await consensus.start()
-        self._replica.attach(consensus)
+        self._wiring.replica.attach(consensus)
         try:
-            loops = [
-                self._local_node.run,
-                self._voter_manager.run,
-                self._task_scheduler.run,
-                self._copy_scheduler.run,
-                CopyAudit(self._replica, self._published, self._folders).run,
-                self._lost_node_monitor.run,
-                self._heartbeats.run,
-                self._documents.run,
-                self._usage.run,
-                self._notifications.run,
-                self._register,
-            ]
             if self._settings.witness:
-                self._worker.problem = ""
-            else:
-                loops.append(self._worker.run)
-            async with lifecycle.background_tasks(*map(lifecycle.keep_running, loops)):
+                self._wiring.worker.problem = ""  # its worker never runs, and would report that it is starting
+            services = [*self._wiring.cluster_services(), self._register]
+            async with lifecycle.background_tasks(*map(lifecycle.keep_running, services)):
                 return await self._wait_for_merge()
         except asyncio.CancelledError:
-            await self._voter_manager.release_vote()
-            await self._heartbeats.report_stop()
+            await self._wiring.voter_manager.release_vote()
+            await self._wiring.heartbeats.report_stop()
             raise
         finally:
-            self._replica.detach()
+            self._wiring.replica.detach()
             await consensus.stop()
 
     def _create_consensus(self) -> PySyncObjConsensus:
         if self._consensus_socket.fileno() < 0:  # closed with the consensus of the previous cluster
             self._open_consensus_socket()
-        membership = self._local_node.membership
+        membership = self._wiring.local_node.membership
         assert membership is not None
         self._peer_client.key = bytes.fromhex(membership.key)
         return PySyncObjConsensus(
-            self._replica,
+            self._wiring.replica,
             me=self._node_id,
             listen=self._consensus_socket,
             cluster_id=membership.cluster_id,
             key=self._peer_client.key,
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
-            found=self._local_node.creates_log,
-            folder=self._state_store.log_folder(membership.cluster_id),
+            found=self._wiring.local_node.creates_log,
+            folder=self._node_state.log_folder(membership.cluster_id),
             on_failure=self._fail,
             admission=self._admission,
             peers=self._peer_addresses,
@@ -551,7 +356,7 @@ class Node:
             self._failure.set_result(reason)
 
     async def _wait_for_merge(self) -> Membership:
-        merge = asyncio.create_task(lifecycle.keep_running(self._cluster_merge.wait_for_merge))
+        merge = asyncio.create_task(lifecycle.keep_running(self._wiring.cluster_merge.wait_for_merge))
         events: set[asyncio.Future[Any]] = {merge, self._failure}
         try:
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
@@ -562,14 +367,14 @@ class Node:
         return merge.result()
 
     async def _register(self) -> None:
-        await self._local_node.register()
-        await self._cluster_merge.import_state()
-        await self._lan.announce()
+        await self._wiring.local_node.register()
+        await self._wiring.cluster_merge.import_state()
+        await self._wiring.discovered.announce()
         self._supervisor.status(f"up in cluster {self._settings.cluster!r}")
         self._log_started()
 
     def _log_started(self) -> None:
-        settings, me, leader = self._settings, self._local_node.member, self._local_node.leader()
+        settings, me, leader = self._settings, self._wiring.local_node.member, self._wiring.local_node.leader()
         if not terminal.is_used(settings):
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=f"http://{me.api_address}", downloads=downloads)
@@ -579,7 +384,7 @@ class Node:
         )
         if not self._prints_events:
             self._prints_events = True
-            self._history.watch(lambda entries: terminal.print_events(entries, me.id))
+            self._wiring.services.history.watch(lambda entries: terminal.print_events(entries, me.id))
 
 
 def _bound_address(listener: socket.socket) -> str:

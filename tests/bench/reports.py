@@ -16,7 +16,6 @@ import msgspec
 from aiohttp import web
 
 from ariacluster.domain.member import Progress, StatusReport
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.state.commands import Register
@@ -98,7 +97,7 @@ async def measure(way: str, seconds: float) -> Cost:
     for number in range(NODES):
         name = BusyNode(number).id
         await site.commit(Register(msgspec.structs.replace(SiteNode(site, "n").me, id=name, name=name)))
-    runner = web.AppRunner(make_app(leader.services), access_log=None, handler_cancellation=True, shutdown_timeout=0.2)
+    runner = web.AppRunner(leader.create_app(), access_log=None, handler_cancellation=True, shutdown_timeout=0.2)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     nodes = await asyncio.create_subprocess_exec(

@@ -16,7 +16,6 @@ from ariacluster.domain.errors import AriaClusterError, Forbidden, NoLeader, Pay
 from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.protocol.routes import PEER_KEY, PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster import peer_client as peer_client_module
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode, peer_token
@@ -41,7 +40,7 @@ class Way:
 
 
 def served(node: SiteNode) -> contextlib.AbstractAsyncContextManager[web.AppRunner]:
-    return serving.served(make_app(node.services), handler_cancellation=True, shutdown_timeout=0.2)
+    return serving.served(node.create_app(), handler_cancellation=True, shutdown_timeout=0.2)
 
 
 @pytest.fixture(params=["fake", "websocket"])
@@ -119,7 +118,7 @@ async def test_follower_refuses_the_stream(way: Way) -> None:
 
 
 async def test_stream_ends_with_leadership(way: Way) -> None:
-    async with background_tasks(way.a.reports.run()), way.link.report_stream(way.api_addresses["a"]) as stream:
+    async with background_tasks(way.a.heartbeats.run()), way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
         await until(lambda: cpu(way.a, way.b)() == 1.0)
         coming = asyncio.ensure_future(stream.receive())
@@ -145,20 +144,20 @@ async def test_deposed_leader_refuses_the_next_report(way: Way) -> None:
 async def test_both_ends_notice_a_lost_connection(way: Way) -> None:
     async with way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
-        await until(lambda: len(way.a.reports._follower_streams) == 1)
+        await until(lambda: len(way.a.heartbeats._follower_streams) == 1)
         await way.cut("a")
         with pytest.raises(Unavailable):
             await asyncio.wait_for(stream.receive(), 5)
         with pytest.raises(Unavailable):
             await stream.send(report_of(way.b))
-    await until(lambda: not way.a.reports._follower_streams)
+    await until(lambda: not way.a.heartbeats._follower_streams)
 
 
 async def test_leader_notices_a_closed_stream(way: Way) -> None:
     async with way.link.report_stream(way.api_addresses["a"]) as stream:
         await stream.send(report_of(way.b))
-        await until(lambda: len(way.a.reports._follower_streams) == 1)
-    await until(lambda: not way.a.reports._follower_streams)
+        await until(lambda: len(way.a.heartbeats._follower_streams) == 1)
+    await until(lambda: not way.a.heartbeats._follower_streams)
 
 
 async def test_unreachable_address_fails(way: Way) -> None:
@@ -172,7 +171,7 @@ async def test_wrong_key_is_refused(way: Way) -> None:
     with pytest.raises(Forbidden):
         async with way.link.report_stream(way.api_addresses["a"]):
             pytest.fail("it must not open")
-    assert not way.a.reports._follower_streams
+    assert not way.a.heartbeats._follower_streams
 
 
 async def test_oversized_report_is_not_sent(way: Way) -> None:
@@ -246,7 +245,7 @@ async def test_key_is_checked_before_the_upgrade(leader: tuple[SiteNode, str]) -
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
                 await outsider.ws_connect(url, headers={PEER_KEY: key})
             assert refused.value.status == 403
-    assert not node.reports._follower_streams
+    assert not node.heartbeats._follower_streams
 
 
 async def test_token_sent_to_an_outsider_cannot_be_reused(leader: tuple[SiteNode, str]) -> None:
@@ -348,8 +347,8 @@ async def test_unresponsive_node_is_detected(
     monkeypatch.setattr(peers_module, "HEARTBEAT_S", 0.05)
     async with session.ws_connect(url, autoping=False) as mute:
         await mute.send_bytes(encode(report_of(node)))
-        await until(lambda: len(node.reports._follower_streams) == 1)
-        await until(lambda: not node.reports._follower_streams)
+        await until(lambda: len(node.heartbeats._follower_streams) == 1)
+        await until(lambda: not node.heartbeats._follower_streams)
 
 
 async def test_invalid_overview_closes_the_stream(

@@ -9,8 +9,6 @@ from aiohttp import web
 
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster_node.api import peer_files
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from tests.support.fake_site import WELCOME, FakeSite, SiteNode
 from tests.support.serving import port_of, served
@@ -35,10 +33,8 @@ async def connection(request: pytest.FixtureRequest) -> AsyncIterator[Connection
     if request.param == "fake":
         yield Connection(site.peers, node, node.api_address)
         return
-    app = make_app(node.services)
-    peer_files.add_document_routes(app, node.documents)
     async with AsyncExitStack() as stack:
-        runner = await stack.enter_async_context(served(app))
+        runner = await stack.enter_async_context(served(node.create_app()))
         peers = HttpPeerClient()
         peers.key = bytes.fromhex(WELCOME.key)
         await peers.start()
@@ -59,7 +55,8 @@ async def test_sent_document_can_be_fetched(connection: Connection, data: bytes)
     with pytest.raises(NotFound):
         await connection.peers.fetch_document(connection.api_address, digest(data))
     await connection.peers.send_document(connection.api_address, digest(data), data)
-    assert connection.node.store.kept == {digest(data): data}
+    assert await connection.node.document_folder.list_digests() == {digest(data)}
+    assert await connection.node.document_folder.get(digest(data)) == data
     assert await connection.peers.fetch_document(connection.api_address, digest(data)) == data
 
 

@@ -8,8 +8,6 @@ import pytest
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady
 from ariacluster.domain.task import FileEntry, Result
-from ariacluster_node.api import files, peer_files
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster.peer_client import FileRange, HttpPeerClient, PeerClient
 from ariacluster_node.state.commands import Assign, Complete, Start, Submit
 from tests.support.fake_site import SPEC, WELCOME, FakeSite
@@ -29,17 +27,14 @@ async def peer(request: pytest.FixtureRequest) -> AsyncIterator[Peer]:
     """A node that has published `FILES`. The user has edited the second one since."""
     site = FakeSite()
     [node] = await site.up("a")
-    node.file_store.publish(A, FILES)
-    node.file_store.content["edited"] += b"!"
+    node.publish(A, FILES)
+    (node.download_folder / "edited").write_bytes(b"first!")
     result = Result(total_bytes=15, file_count=2, files=tuple(FileEntry(path, len(FILES[path])) for path in FILES))
     await site.commit(Submit(A, SPEC), Assign(A, 1, node.me.id, ""), Start(A, 1), Complete(A, 1, result))
     if request.param == "fake":
         yield Peer(site.peers, node.api_address)
         return
-    app = make_app(node.services)
-    files.add_routes(app, node.files, node.share_links)
-    peer_files.add_copy_routes(app, node.file_sender)
-    async with served(app) as runner:
+    async with served(node.create_app()) as runner:
         client = HttpPeerClient()
         client.key = bytes.fromhex(WELCOME.key)
         await client.start()

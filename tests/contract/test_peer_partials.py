@@ -12,8 +12,6 @@ from aiohttp import web
 
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.protocol import routes
-from ariacluster_node.api import peer_files
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster import peer_messages as protocol
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from ariacluster_node.cluster.peer_messages import peer_token
@@ -45,8 +43,8 @@ class Handoff:
         self.busy: set[str] = set()
         self.peers: PeerClient = site.peers
         self.api_address = self.source.api_address
-        self.source_folders: DownloadStorage = self.source.folders
-        self.target_folders: DownloadStorage = self.target.folders
+        self.source_folders: DownloadStorage = self.source.storage
+        self.target_folders: DownloadStorage = self.target.storage
         self.put: Callable[[str, bytes], None]
         self.stop_source: Callable[[], Awaitable[None]]
         self.damage_blocks: Callable[[], None]
@@ -88,9 +86,8 @@ async def connect_http(run: Handoff, folder: Path, monkeypatch: pytest.MonkeyPat
     run.put = put
     # Sender and receiver never compute the same digest.
     run.damage_blocks = lambda: monkeypatch.setattr(protocol, "block_digest", lambda _: f"{next(counter):032x}")
-    app = make_app(run.source.services)
-    peer_files.add_partial_routes(app, HandoffSource(run.source.replica, folders, run.busy.__contains__))
-    async with served(app, handler_cancellation=True) as runner:
+    run.source.handoff_source = HandoffSource(run.source.replica, folders, run.busy.__contains__)
+    async with served(run.source.create_app(), handler_cancellation=True) as runner:
         run.api_address = f"127.0.0.1:{port_of(runner)}"
         run.stop_source = runner.cleanup
         run.peers = peers = HttpPeerClient()

@@ -47,17 +47,17 @@ class FakePeerClient:
         self._streams: set[FakeReportStream] = set()
 
     async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
-        return await (await self._call("request_join", api_address)).cluster.admit(join_request)
+        return await (await self._call("request_join", api_address)).local_node.admit(join_request)
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        return (await self._call("exchange_nodes", api_address)).cluster.exchange_nodes(own)
+        return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         return await (await self._call("fetch_live", api_address)).services.forwarder.fetch_live(task_id, relayed=True)
 
     async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
         node = await self._call("fetch_files", api_address)
-        return await node.files.list_files(node.tasks.find(task_id), relayed=True)
+        return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
 
     async def read_file(self, api_address: str, part: FileRange) -> bytes:
         return await (await self._call("read_file", api_address)).file_sender.read(part)
@@ -105,10 +105,10 @@ class FakePeerClient:
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:
         leader = await self._call("report_stream", api_address)
-        membership = leader.cluster.membership
+        membership = leader.local_node.membership
         if self.key is not None and membership is not None and self.key.hex() != membership.key:
             raise Forbidden("The key is not this cluster's key.")
-        with leader.reports.listen() as leader_stream:
+        with leader.heartbeats.listen() as leader_stream:
             stream = FakeReportStream(self, api_address, leader_stream)
             self._streams.add(stream)
             try:

@@ -1,60 +1,38 @@
-"""Complete nodes in one process: the real services, wired as in `main`, on fake adapters."""
+"""Complete nodes in one process: the real services, wired as in a real node, on fake adapters."""
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Sequence
+import shutil
+import tempfile
+import weakref
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
 
 from ariacluster.domain.member import Member, StatusReport
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
-from ariacluster_node.api.http import Services
-from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
-from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
-from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
-from ariacluster_node.cluster.status import Overview
-from ariacluster_node.cluster.voter_changes import VoterManager
-from ariacluster_node.cluster_settings import SettingsService
-from ariacluster_node.events.history_query import HistoryService
-from ariacluster_node.events.hub import EventHub
-from ariacluster_node.events.notifications import Notifications
-from ariacluster_node.files.copy_scheduler import CopyScheduler
-from ariacluster_node.files.copy_transfers import FileSender
-from ariacluster_node.files.share_links import ShareLinks
-from ariacluster_node.files.task_files import TaskFiles
-from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
-from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.interface import PublishedFile
+from ariacluster_node.storage.published_files import FileList, PublishedFiles
+from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
-from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.bulk_actions import Bulk
-from ariacluster_node.tasks.forwarding import Forwarder
-from ariacluster_node.tasks.query import TaskIndex, TaskQuery
-from ariacluster_node.tasks.submit import Submissions
-from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
-from ariacluster_node.worker.heartbeats import Heartbeats
-from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
-from ariacluster_node.worker.usage_meter import UsageMeter
-from ariacluster_node.worker.worker import Worker
-from tests.support.fake_notification_sender import FakeNotificationSender
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.wiring import Adapters, Wiring
 
-from .fake_cipher import FakeCipher
 from .fake_clock import FakeClock
 from .fake_consensus import FakeCluster, FakeConsensus
 from .fake_discovery import FakeDiscovery, FakeMulticast
-from .fake_documents import FakeDocumentStore
 from .fake_downloader import FakeDownloader
 from .fake_downloads import FakeDownloadStorage
-from .fake_file_store import FakeFileStore
 from .fake_machine import FakeMachine
-from .fake_node_state import FakeNodeState
+from .fake_notification_sender import FakeNotificationSender
 from .fake_origins import FakeOriginProbe
 from .fake_peer_client import FakePeerClient
 
@@ -63,8 +41,23 @@ SPEC = TaskSpec(urls=("http://origin/file.bin",))
 ROOM = 10**12
 
 
-class SiteNode:
-    """One node with its services. The test decides when its loops run (`lifecycle.background_tasks`)."""
+class RecordingNodeState(NodeState):
+    """Also list the memberships that were saved, in order."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.memberships: list[Membership] = []
+
+    async def save_membership(self, membership: Membership) -> None:
+        await super().save_membership(membership)
+        self.memberships.append(membership)
+
+
+class SiteNode(Wiring):
+    """One node with its services. The test decides when its loops run (`lifecycle.background_tasks`).
+
+    `settings` override those of `config.Settings`.
+    """
 
     def __init__(
         self,
@@ -74,8 +67,9 @@ class SiteNode:
         membership: Membership | None = WELCOME,
         invited_by: Sequence[str] = (),
         machine_clock: FakeClock | None = None,
+        **settings: Any,
     ) -> None:
-        self.me = Member(
+        me = Member(
             id=name * 8,
             name=name,
             address=name,
@@ -91,136 +85,64 @@ class SiteNode:
         self.machine_clock = site.clock if machine_clock is None else machine_clock
         self.clock = ClusterClock(self.machine_clock)
         self.discovery = FakeDiscovery(site.air) if site.multicast else None
-        self.replica = Replica(self.me.id, self.clock)
-        self.secrets = CredentialStore(FakeCipher(), self._key)
-        self.store = FakeDocumentStore()
-        self.documents = Documents(self.replica, self.store, site.peers, self.clock)
-        self.node_status = NodeStatusTable(self.replica, self.clock)
-        self.memory = FakeNodeState()
-        self.lan = DiscoveredNodes(self.discovery, site.peers, self.clock, lambda: self.cluster.announcement())
-        self.cluster = LocalNode(
-            self.me,
-            "default",
-            membership,
-            self.replica,
-            self.lan,
-            self.memory,
-            current_address=self._current_address,
-            invited=bool(invited_by),
-        )
-        self.bootstrap = Bootstrap(
-            self.cluster,
-            self.lan,
-            site.peers,
-            self.clock,
-            multicast=site.multicast,
-            invited_by=tuple(invited_by),
-        )
-        self.cluster_merge = ClusterMerge(
-            self.cluster, self.replica, self.lan, self.bootstrap, self.memory, self.clock, self.secrets
-        )
-        self.downloader = FakeDownloader(slots=self.me.slots)
-        self.folders = FakeDownloadStorage()
+        self.downloader = FakeDownloader(slots=me.slots)
+        self.storage = FakeDownloadStorage()
         self.machine = FakeMachine()
-        self.origins = FakeOriginProbe()
-        self.peers = site.peers
-        self.usage = UsageMeter(self.replica, self.clock)
-        self.renewed_worker()
-        self.task_scheduler = TaskScheduler(self.replica, self.node_status, self.clock, node_timeout=20.0)
-        self.reports = Heartbeats(
-            self.replica,
-            self.node_status,
-            self.cluster,
-            self.worker,
-            self.downloader,
-            self.machine,
-            site.peers,
-            self.clock,
+        self.origin_probe = FakeOriginProbe()
+        data = Path(tempfile.mkdtemp(prefix="ariacluster-test-node-"))
+        self.node_state = RecordingNodeState(data)
+        self.download_folder = data / "downloads"
+        self._file_list = FileList(data / "files.sqlite")
+        weakref.finalize(self, _delete, data, self._file_list)
+        adapters = Adapters(
+            clock=self.clock,
+            downloader=self.downloader,
+            storage=self.storage,
+            published_files=PublishedFiles(self.download_folder, me.id, self._file_list),
+            node_state=self.node_state,
+            peer_client=site.peers,
+            peer_addresses=PeerAddresses(),
+            discovery=self.discovery,
+            origin_probe=self.origin_probe,
+            notification_sender=site.notification_sender,
+            cluster_key=self._key,
+            create_machine=lambda _: self.machine,
+            current_address=self._current_address,
         )
-        self.voters = VoterManager(self.replica, self.clock)
-        self.submissions = Submissions(self.replica, self.cluster, self.clock, self.secrets, self.documents)
-        self.tasks = TaskActions(self.replica, self.node_status, self.submissions, self.clock)
-        self.members = NodeActions(self.replica, self.node_status, self.clock)
-        self.overviews = Overview(
-            self.replica, self.node_status, self.members, self.cluster, self.cluster_merge, self.lan, self.clock
-        )
-        listing = TaskQuery(
-            self.replica, self.tasks, self.members, TaskIndex(self.replica, self.node_status, self.clock), self.clock
-        )
-        self.services = Services(
-            self.tasks,
-            self.members,
-            self.overviews,
-            self.replica,
-            self.cluster,
-            self.cluster_merge,
-            self.reports,
-            SettingsService(self.replica, self.secrets),
-            HistoryService(self.replica),
-            listing,
-            self.submissions,
-            Bulk(self.replica, listing, self.tasks, self.members),
-            Forwarder(
-                self.replica, self.cluster, self.members, self.tasks, self.downloader, site.peers, self.documents
-            ),
-            self.usage,
-            Notifications(self.replica, self.secrets, site.notification_sender),
-        )
-        self.file_store = FakeFileStore()
-        self.files = TaskFiles(self.replica, self.overviews, self.downloader, self.file_store, site.peers)
-        self.share_links = ShareLinks(self.replica, self.clock, lambda: b"key")
-        self.copies = CopyScheduler(self.replica, self.node_status, site.peers)
-        self.file_sender = FileSender(self.replica, self.files)
-        self.hub = EventHub(
-            self.replica, self.node_status, self.cluster, self.overviews, self.tasks, self.services.history
-        )
-        self.consensus = FakeConsensus(
-            self.replica, cluster=site.consensus, me=self.me.id, listens=self.me.raft_address
-        )
-        self.handoff_source = HandoffSource(self.replica, self.folders, lambda task_id: self.worker.writes(task_id))
+        base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
+        super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
+        self.consensus = FakeConsensus(self.replica, cluster=site.consensus, me=me.id, listens=me.raft_address)
         site.peers.nodes[self.api_address] = self
 
-    @property
-    def remembered(self) -> list[Membership]:
-        """Every membership that was ever saved."""
-        return self.memory.memberships
-
-    @property
-    def noted(self) -> list[str]:
-        """Ids of the clusters for which this node has recorded a log."""
-        return self.memory.noted
-
     def _key(self) -> bytes | None:
-        return bytes.fromhex(self.cluster.membership.key) if self.cluster.membership else None
+        return bytes.fromhex(self.local_node.membership.key) if self.local_node.membership else None
 
     async def _current_address(self) -> str:
         return self.address
 
     async def submit(self, create: TaskCreate, key: str | None = None) -> TaskResource:
         """Submit a task as `POST /tasks` does."""
-        return self.tasks.show(await self.submissions.submit(create, key))
+        return self.task_actions.show(await self.submissions.submit(create, key))
 
     async def join_log(self) -> None:
         """Start the consensus, and let the services use it."""
-        self.consensus._found = self.cluster.creates_log
+        self.consensus._found = self.local_node.creates_log
         await self.consensus.start()
         self.replica.attach(self.consensus)
 
-    def renewed_worker(self) -> Worker:
-        """Return a new worker with the same downloader and folders, as after a crash."""
-        self.worker = Worker(
-            self.replica,
-            self.downloader,
-            self.folders,
-            machine=self.machine,
-            checks=BackgroundChecks(DecryptingOriginProbe(self.origins, self.secrets), self.folders),
-            secrets=self.secrets,
-            documents=self.documents,
-            usage=self.usage,
-            me=self.me,
-            handoffs=HandoffTarget(self.replica, self.folders, self.peers),
-        )
-        return self.worker
+    def renewed_worker(self) -> None:
+        """Replace the worker with a new one on the same downloader and folders, as after a crash."""
+        self.worker = self.create_worker()
+
+    def publish(self, task_id: str, files: Mapping[str, bytes]) -> None:
+        """Write files to the download folder, and list them as the task's."""
+        published = []
+        for path, data in files.items():
+            file = self.download_folder / path
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(data)
+            published.append(PublishedFile(path, len(data), file.stat().st_mtime_ns))
+        self._file_list.record({task_id: published})
 
     def task(self, task_id: str) -> Task:
         return self.replica.table.tasks[task_id]
@@ -228,6 +150,11 @@ class SiteNode:
     def row(self, task_id: str) -> Callable[[], str]:
         """Return a function that gives the task's current state, or `gone`."""
         return lambda: self.task(task_id).state.value if task_id in self.replica.table.tasks else "gone"
+
+
+def _delete(data: Path, file_list: FileList) -> None:
+    file_list.close()
+    shutil.rmtree(data, ignore_errors=True)
 
 
 class FakeSite:

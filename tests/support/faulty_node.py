@@ -16,7 +16,7 @@ import msgspec
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.task import name_of
-from ariacluster_node import main, node
+from ariacluster_node import main, node, wiring
 from ariacluster_node.aria2 import completion_check
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement, copy_transfers
@@ -48,7 +48,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
 
 SERVICES = {
     name: kind
-    for name, kind in vars(node).items()
+    for name, kind in (vars(node) | vars(wiring)).items()
     if inspect.isclass(kind) and kind is not node.Node and inspect.iscoroutinefunction(getattr(kind, "run", None))
 }
 

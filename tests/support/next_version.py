@@ -40,7 +40,7 @@ state_machine.HANDLERS[Shout] = _shout
 
 from aiohttp import web  # noqa: E402
 
-from ariacluster_node import main, node  # noqa: E402
+from ariacluster_node import main, node, wiring  # noqa: E402
 from ariacluster_node.api.app import make_app  # noqa: E402
 from ariacluster_node.api.http import (  # noqa: E402
     SERVICES,
@@ -77,6 +77,7 @@ def app_of_the_next_version(services: Services, **settings: Any) -> web.Applicat
 
 if __name__ == "__main__":
     patched_node: Any = node
-    patched_node.make_app = app_of_the_next_version
+    patched_wiring: Any = wiring
+    patched_wiring.make_app = app_of_the_next_version
     patched_node.__version__ = "0.2.0"
     main.main()

@@ -9,10 +9,8 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.api import events as events_api
-from ariacluster_node.api import files as files_api
 from ariacluster_node.api import limits
-from ariacluster_node.api.app import Handler, make_app
+from ariacluster_node.api.app import Handler
 from ariacluster_node.api.http import error_response
 from ariacluster_node.state.commands import Register
 
@@ -41,9 +39,7 @@ class ServedApi:
         return f"http://127.0.0.1:{self.port}"
 
     async def start(self) -> None:
-        app = make_app(self.node.services)
-        events_api.add_routes(app, self.node.hub)
-        files_api.add_routes(app, self.node.files, self.node.share_links)
+        app = self.node.create_app()
         app.middlewares.insert(0, self._intercept)
         listener = socket.create_server(("127.0.0.1", self.port))
         self.port = listener.getsockname()[1]
@@ -112,8 +108,8 @@ class ServedSite(FakeSite):
     async def start(self, name: str) -> None:
         """Start the node's background services and its API."""
         node = self.nodes[name]
-        services = (node.worker, node.reports, node.task_scheduler, node.copies, node.documents, node.usage, node.hub)
-        self._loops[name] = [self._group.create_task(service.run()) for service in services]
+        services = (node.worker, node.heartbeats, node.task_scheduler, node.copy_scheduler, node.documents, node.usage)
+        self._loops[name] = [self._group.create_task(service.run()) for service in (*services, node.event_hub)]
         self.peers.unreachable.discard(node.api_address)
         await self.apis[name].start()
 

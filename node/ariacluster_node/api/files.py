@@ -166,7 +166,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 async def copy(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.MoveRequest)
     services = await write_services(request)
-    task, target = services.tasks.find(request.match_info["id"]), services.members.named(body.node)
+    task, target = services.tasks.find(request.match_info["id"]), services.node_actions.named(body.node)
     return json_response(await services.tasks.copy(task.id, target), status=201)
 
 

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 import msgspec
@@ -55,7 +55,7 @@ class Services:
     """The services that handlers use."""
 
     tasks: TaskActions
-    members: NodeActions
+    node_actions: NodeActions
     overview: Overview
     replica: Replica
     local_node: LocalNode
@@ -69,8 +69,8 @@ class Services:
     forwarder: Forwarder
     usage: UsageMeter
     notifications: Notifications
-    peer_addresses: PeerAddresses = field(default_factory=PeerAddresses)
-    owner_token: str = ""
+    peer_addresses: PeerAddresses
+    owner_token: str
     """See `routes.OWNER_TOKEN`."""
     possibly_stale: bool = False
     """True if this node could not confirm in time that its copy has all committed writes."""

@@ -93,7 +93,7 @@ async def node(request: web.Request) -> web.Response:
 async def set_limits(request: web.Request) -> web.Response:
     patch = await parse_body(request, NodePatch)
     services = await write_services(request)
-    member = await services.members.set_limits(request.match_info["id"], patch)
+    member = await services.node_actions.set_limits(request.match_info["id"], patch)
     return json_response(services.overview.node(member.id))
 
 
@@ -111,7 +111,7 @@ async def set_limits(request: web.Request) -> web.Response:
 async def drain(request: web.Request) -> web.Response:
     body = await parse_body(request, DrainRequest) if request.can_read_body else DrainRequest()
     services = await write_services(request)
-    member = await services.members.drain(request.match_info["id"], body.finish_within)
+    member = await services.node_actions.drain(request.match_info["id"], body.finish_within)
     await services.heartbeats.refresh()
     return json_response(services.overview.node(member.id))
 
@@ -126,7 +126,7 @@ async def drain(request: web.Request) -> web.Response:
 )
 async def undrain(request: web.Request) -> web.Response:
     services = await write_services(request)
-    member = await services.members.undrain(request.match_info["id"])
+    member = await services.node_actions.undrain(request.match_info["id"])
     await services.heartbeats.refresh()
     return json_response(services.overview.node(member.id))
 
@@ -144,7 +144,7 @@ async def remove_node(request: web.Request) -> web.Response:
     force = bool(bool_param(request, "force"))
     services = await write_services(request)
     await services.heartbeats.refresh()
-    member = await services.members.remove(request.match_info["id"], force=force)
+    member = await services.node_actions.remove(request.match_info["id"], force=force)
     return json_response({"message": f"Node {member.name} ({member.id}) removed from the cluster"})
 
 

@@ -297,7 +297,7 @@ async def move(request: web.Request) -> web.Response:
     body = await parse_body(request, MoveRequest)
     services = await write_services(request)
     await services.heartbeats.refresh()
-    task, target = services.tasks.find(request.match_info["id"]), services.members.named(body.node)
+    task, target = services.tasks.find(request.match_info["id"]), services.node_actions.named(body.node)
     return json_response(await services.tasks.move(task.id, target))
 
 

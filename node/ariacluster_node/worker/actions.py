@@ -15,14 +15,13 @@ from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
-from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
-from ariacluster_node.state.task_errors import MAX_PAUSE_S, TaskErrors, attempt_failed
-from ariacluster_node.storage.interface import DownloadStorage, OpenRequest, StagingFolder
-from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, PreparedTask, StagingIndex
+from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
+from ariacluster_node.storage.interface import OpenRequest, StagingFolder
+from ariacluster_node.worker.actual_state import PreparedTask
 from ariacluster_node.worker.completion import Completion
-from ariacluster_node.worker.handoff import HandoffTarget
-from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, expired, file_changed, is_up_to_date
+from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.origin_checks import CheckKind, expired, file_changed, is_up_to_date
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -61,32 +60,21 @@ class ActionRunner:
     """Carries out the actions of the worker's plan. Remembers only which downloads were resumed, and which batches
     have failed."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        aria2: Aria2State,
-        folders: DownloadStorage,
-        staging: StagingIndex,
-        *,
-        health: HealthMonitor,
-        checks: BackgroundChecks,
-        handoffs: HandoffTarget,
-        errors: TaskErrors,
-    ) -> None:
-        self._errors = errors
-        self._replica = replica
-        self._aria2 = aria2
-        self._folders = folders
-        self._staging = staging
-        self._health = health
-        self._checks = checks
-        self._handoffs = handoffs
+    def __init__(self, context: WorkerContext, completion: Completion) -> None:
+        self._errors = context.errors
+        self._replica = context.replica
+        self._aria2 = context.aria2
+        self._folders = context.storage
+        self._staging = context.staging
+        self._health = context.health
+        self._checks = context.checks
+        self._handoffs = context.handoffs
         self._resumed: dict[str, str | None] = {}
         """The name of the partial file by task; None for torrents and Metalinks."""
         self._suspects: dict[str, float] = {}
         """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
-        handoffs.on_error = lambda task_id, error: errors.record(task_id, StartTransfer.__name__, error)
-        self._completion = Completion(replica, aria2, folders, staging, health=health, checks=checks)
+        self._handoffs.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
+        self._completion = completion
         self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
             AddDownload: self._add_downloads,
             RemoveDownload: self._remove_downloads,

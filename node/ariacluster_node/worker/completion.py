@@ -13,12 +13,11 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster_node.state.commands import Command, Start
-from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
-from ariacluster_node.storage.interface import DownloadStorage, PublishRequest, StagingFolder
-from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
-from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind
+from ariacluster_node.storage.interface import PublishRequest, StagingFolder
+from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.origin_checks import CheckKind
 from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
 from ariacluster_node.worker.reports import Outcome, attempt_completed, completed_earlier, got_web_page, outcome_of
 
@@ -44,22 +43,13 @@ class Postponed(NamedTuple):
 class Completion:
     """Carries out the worker's actions for finished downloads. Remembers only which publications failed."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        aria2: Aria2State,
-        folders: DownloadStorage,
-        staging: StagingIndex,
-        *,
-        health: HealthMonitor,
-        checks: BackgroundChecks,
-    ) -> None:
-        self._replica = replica
-        self._aria2 = aria2
-        self._folders = folders
-        self._staging = staging
-        self._health = health
-        self._checks = checks
+    def __init__(self, context: WorkerContext) -> None:
+        self._replica = context.replica
+        self._aria2 = context.aria2
+        self._folders = context.storage
+        self._staging = context.staging
+        self._health = context.health
+        self._checks = context.checks
         self._postponed: dict[str, Postponed] = {}
 
     def forget_deleted(self) -> None:

@@ -16,25 +16,19 @@ from ariacluster.domain.member import Member, Progress
 from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.aria2.crashes import AttemptRef
-from ariacluster_node.aria2.interface import Download, Downloader
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.state.task_errors import TaskErrors, attempt_failed
-from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
-from ariacluster_node.system.machine import Machine
-from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker import reconcile
 from ariacluster_node.worker import reports as worker_reports
 from ariacluster_node.worker.actions import ActionRunner
-from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
-from ariacluster_node.worker.handoff import HandoffTarget
+from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.health import CompletionRate, NodeHealth
-from ariacluster_node.worker.origin_checks import BackgroundChecks
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -65,39 +59,18 @@ class Worker:
     """Runs on every node. Status reports contain its `progress`, `problem`, `evacuate` and `completion_rate`."""
 
     def __init__(
-        self,
-        replica: Replica,
-        downloader: Downloader,
-        folders: DownloadStorage,
-        *,
-        machine: Machine,
-        checks: BackgroundChecks,
-        handoffs: HandoffTarget,
-        secrets: CredentialStore,
-        documents: Documents,
-        usage: UsageMeter,
-        me: Member,
-        local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
+        self, context: WorkerContext, runner: ActionRunner, secrets: CredentialStore, usage: UsageMeter, me: Member
     ) -> None:
-        """`me` has the tags this node was started with. The table may not have them yet. `local_servers`: see `Job`."""
+        """`me` has the tags this node was started with. The table may not have them yet."""
         self._me = me
-        self._replica = replica
-        self._aria2 = Aria2State(downloader, _now, secrets, documents, local_servers)
-        self._health = HealthMonitor(folders, machine, _now)
-        self._checks = checks
-        self._handoffs = handoffs
-        self._staging = StagingIndex(folders, _now)
-        self._errors = TaskErrors(replica, fails=replica.is_assigned_here)
-        self._runner = ActionRunner(
-            replica,
-            self._aria2,
-            folders,
-            self._staging,
-            health=self._health,
-            checks=checks,
-            handoffs=handoffs,
-            errors=self._errors,
-        )
+        self._replica = context.replica
+        self._aria2 = context.aria2
+        self._health = context.health
+        self._checks = context.checks
+        self._handoffs = context.handoffs
+        self._staging = context.staging
+        self._errors = context.errors
+        self._runner = runner
         self._secrets = secrets
         self._usage = usage
         self._cap_problem = ""
@@ -114,8 +87,8 @@ class Worker:
         self._on_problem_change: list[Callable[[], None]] = []
         self.on_completed: Callable[[], None] = lambda: None
         self._wake()
-        replica.watch(self._on_applied)
-        downloader.on_change(self._wake)
+        context.replica.watch(self._on_applied)
+        context.downloader.on_change(self._wake)
 
     # -- public --------------------------------------------------------------------------------------------------
 

@@ -5,7 +5,6 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from ariacluster_node.api.app import make_app
 from tests.support.fake_site import FakeSite
 from tests.support.serving import Handler, port_of, served
 
@@ -35,7 +34,7 @@ async def test_other_connection_error_is_reported() -> None:
 async def ask(handler: Handler) -> int:
     site = FakeSite()
     [node] = await site.up("m")
-    app = make_app(node.services)
+    app = node.create_app()
     app.router.add_get("/test", handler)
     async with (
         served(app) as runner,

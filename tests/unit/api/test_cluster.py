@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from ariacluster_node.api.app import make_app
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.system.node_info import NodeInfo
@@ -43,7 +42,7 @@ class ApiClient:
 async def served(node: SiteNode, *, on: str = "127.0.0.1") -> AsyncIterator[ApiClient]:
     family = socket.AF_INET6 if ":" in on else socket.AF_INET
     taken = socket.create_server((on, 0), family=family, dualstack_ipv6=family is socket.AF_INET6)
-    runner = web.AppRunner(make_app(node.services), access_log=None)
+    runner = web.AppRunner(node.create_app(), access_log=None)
     await runner.setup()
     try:
         await web.SockSite(runner, taken).start()
@@ -60,7 +59,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     site = FakeSite(multicast=True)
     for node in await site.up("mno"):
         assert node.discovery
-        await node.discovery.start(node.cluster.announcement())
+        await node.discovery.start(node.local_node.announcement())
     await site.commit(Submit("a" * 16, SPEC))
     return site
 
@@ -72,7 +71,7 @@ async def another(site: FakeSite, name: str, cluster_id: str = OTHER) -> SiteNod
     node.consensus._ready = True
     site.consensus._nodes[node.me.id] = node.consensus
     assert node.discovery
-    await node.discovery.start(node.cluster.announcement())
+    await node.discovery.start(node.local_node.announcement())
     return node
 
 
@@ -186,10 +185,12 @@ async def test_peer_address_comes_from_the_connection_not_the_request(site: Fake
     async with served(node, on=on) as ask:
         reported = await ask("POST", "/peers/nodes", STRANGER)
         again = await ask("POST", "/peers/nodes", STRANGER)
-    assert [received.api_address for received in node.lan.nodes() if received.node_id == "x"] == ["127.0.0.1:8123"]
-    assert node.lan.addresses_of("x") == ["127.0.0.1:8123"]
+    assert [received.api_address for received in node.discovered.nodes() if received.node_id == "x"] == [
+        "127.0.0.1:8123"
+    ]
+    assert node.discovered.addresses_of("x") == ["127.0.0.1:8123"]
     first, *known = msgspec.convert(reported.body, list[NodeInfo])
-    assert first == node.cluster.announcement(), "itself first"
+    assert first == node.local_node.announcement(), "itself first"
     assert {received.node_id for received in known} == {"m" * 8, "o" * 8}
     assert "x" in {received["node_id"] for received in again.body}, "then the nodes that it knows"
     assert WELCOME.key not in msgspec.json.encode(reported.body).decode()
@@ -199,7 +200,7 @@ async def test_peer_must_identify_itself(site: FakeSite) -> None:
     async with served(site.nodes["n"]) as ask:
         refused = await ask("POST", "/peers/nodes", {"node_id": "x"})
         assert (refused.status, refused.body["code"]) == (400, "invalid_input")
-    assert site.nodes["n"].lan.addresses_of("x") == []
+    assert site.nodes["n"].discovered.addresses_of("x") == []
 
 
 async def test_join_instructions_are_returned(site: FakeSite) -> None:

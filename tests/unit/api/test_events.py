@@ -11,8 +11,6 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.member import Member, Progress, StatusReport
-from ariacluster_node.api import events as events_api
-from ariacluster_node.api.app import make_app
 from ariacluster_node.events import hub as events_module
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
@@ -84,12 +82,10 @@ async def event(content: aiohttp.StreamReader) -> dict[str, str]:
 
 @asynccontextmanager
 async def served(node: SiteNode) -> AsyncIterator[Events]:
-    app = make_app(node.services)
-    events_api.add_routes(app, node.hub)
     async with (
-        serving.served(app, handler_cancellation=True, shutdown_timeout=5.0) as runner,
+        serving.served(node.create_app(), handler_cancellation=True, shutdown_timeout=5.0) as runner,
         aiohttp.ClientSession() as session,
-        background_tasks(node.hub.run()),
+        background_tasks(node.event_hub.run()),
     ):
         yield Events(session, f"http://127.0.0.1:{serving.port_of(runner)}/events", runner)
 
@@ -219,7 +215,7 @@ async def test_slow_reader_is_disconnected(site: FakeSite, monkeypatch: pytest.M
     from ariacluster_node.events import hub as room
 
     monkeypatch.setattr(room, "MAX_WAITING", 3)
-    hub = site.nodes["m"].hub
+    hub = site.nodes["m"].event_hub
     async with hub.subscribe(["history"], since=None, watch=[], top=0) as reader:
         for number in range(5):
             await site.commit(Submit(f"{number:016x}", SPEC))
@@ -242,7 +238,7 @@ async def test_end_of_stream_is_announced(site: FakeSite) -> None:
             await ear.socket.receive()
             assert ear.socket.close_code == 4000
             await stopping
-    assert site.nodes["m"].hub.subscribers == 0
+    assert site.nodes["m"].event_hub.subscribers == 0
 
 
 async def test_invalid_message_closes_the_socket(events: Events) -> None:
@@ -262,7 +258,7 @@ async def test_invalid_queries_are_refused(events: Events, query: str, field: st
 
 
 async def test_nothing_is_kept_without_subscribers(site: FakeSite, events: Events) -> None:
-    hub = site.nodes["m"].hub
+    hub = site.nodes["m"].event_hub
     async with events.socket(f"watch={A}") as ear:
         await ear.next("tasks")
         assert hub.subscribers == 1
@@ -274,18 +270,18 @@ async def test_unserializable_task_does_not_crash_the_node(
 ) -> None:
     node = site.nodes["m"]
     await site.commit(Submit(A, SPEC))
-    show = node.tasks.resources
+    show = node.task_actions.resources
     broken = asyncio.Event()
 
     def raising(_: object) -> None:
         broken.set()
         raise RuntimeError("a bug in a view")
 
-    monkeypatch.setattr(node.tasks, "resources", raising)
+    monkeypatch.setattr(node.task_actions, "resources", raising)
     async with events.socket(f"watch={A}") as ear:
         async with asyncio.timeout(5):
             await broken.wait()
-        monkeypatch.setattr(node.tasks, "resources", show)
+        monkeypatch.setattr(node.task_actions, "resources", show)
         assert (await ear.next("tasks"))["tasks"][0]["id"] == A
 
 

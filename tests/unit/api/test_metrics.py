@@ -10,9 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 
 from ariacluster.domain.member import StatusReport
 from ariacluster.domain.task import FailureKind, Result
-from ariacluster_node.api import metrics as metrics_api
 from ariacluster_node.api import metrics as room
-from ariacluster_node.api.app import make_app
 from ariacluster_node.api.limits import running_server
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
@@ -33,16 +31,14 @@ async def site() -> FakeSite:
 @pytest.fixture
 async def measures(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Counters]:
     monkeypatch.setattr(room, "SAMPLE_INTERVAL_S", 0.001)
-    measures = Counters(site.nodes["m"].replica)
+    measures = site.nodes["m"].counters
     async with background_tasks(measures.run()):
         yield measures
 
 
 @pytest.fixture
 async def url(site: FakeSite, measures: Counters) -> AsyncIterator[str]:
-    node = site.nodes["m"]
-    app = make_app(node.services)
-    metrics_api.add_routes(app, measures, node.hub)
+    app = site.nodes["m"].create_app()
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken):
             yield f"http://127.0.0.1:{taken.getsockname()[1]}"
@@ -78,7 +74,7 @@ async def test_metric_values(site: FakeSite, measures: Counters, url: str) -> No
         "tasks completed": 1, "tasks failed": 0, "tasks pending": 1, "node_tasks m downloading": 0,
         "attempts_failed_total origin": 1, "tasks_finished_total completed": 1, "finished_bytes_total": 70,
         "node_download_bytes_per_second m": 5, "node_disk_free_bytes m": 3, "node_online m": 1, "node_online n": 0,
-        "event_subscribers": 0, "commit_seconds_bucket +Inf": 3, "commit_seconds_count": 3,
+        "event_subscribers": 0, "commit_seconds_bucket +Inf": 4, "commit_seconds_count": 4,
     }.items():  # fmt: skip
         assert known[f"ariacluster_{name}"] == value, name
     assert known["ariacluster_applied_index"] > 0

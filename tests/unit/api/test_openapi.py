@@ -12,12 +12,7 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.problems import Problem
-from ariacluster_node.api import events as events_api
-from ariacluster_node.api import files as files_api
-from ariacluster_node.api import metrics as metrics_api
-from ariacluster_node.api.app import make_app
 from ariacluster_node.api.limits import running_server
-from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.openapi import document, operations
 from tests.support.fake_site import FakeSite
 
@@ -29,9 +24,7 @@ METHODS = {"get", "post", "patch", "put", "delete"}
 async def url() -> AsyncIterator[str]:
     site = FakeSite()
     [node] = await site.up("m")
-    app = make_app(node.services)
-    events_api.add_routes(app, node.hub)
-    metrics_api.add_routes(app, Counters(node.replica), node.hub)
+    app = node.create_app()
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken):
             yield f"http://127.0.0.1:{taken.getsockname()[1]}"
@@ -40,16 +33,13 @@ async def url() -> AsyncIterator[str]:
 async def test_description_matches_the_routes() -> None:
     site = FakeSite()
     [node] = await site.up("m")
-    app = make_app(node.services)
-    events_api.add_routes(app, node.hub)
-    metrics_api.add_routes(app, Counters(node.replica), node.hub)
-    files_api.add_routes(app, node.files, node.share_links)
+    app = node.create_app()
     served = {
         (route.method.lower(), path)
         for route in app.router.routes()
         if route.resource and route.method.lower() in METHODS
         for path in _plain(route.resource.canonical)
-        if path != "/" and not path.startswith((NOT_FOR_PEOPLE, paths.DOCS + "/"))
+        if path != "/" and not path.startswith((NOT_FOR_PEOPLE, paths.JSON_RPC, paths.XML_RPC, paths.DOCS + "/"))
     }
     described = {(method, path) for path, methods in document()["paths"].items() for method in methods}
     assert served == described

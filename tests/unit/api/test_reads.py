@@ -11,7 +11,6 @@ from ariacluster.domain.errors import UnknownOutcome
 from ariacluster.domain.member import Member, NodeLimits, StatusReport
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.protocol.routes import STALE
-from ariacluster_node.api.app import make_app
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
@@ -43,7 +42,7 @@ class ApiClient:
 
 @asynccontextmanager
 async def served(node: SiteNode) -> AsyncIterator[ApiClient]:
-    async with serving.served(make_app(node.services)) as runner, aiohttp.ClientSession() as session:
+    async with serving.served(node.create_app()) as runner, aiohttp.ClientSession() as session:
         yield ApiClient(session, serving.port_of(runner))
 
 
@@ -179,7 +178,7 @@ async def test_aria2_read_includes_the_write_that_another_node_has_just_confirme
 async def test_roles_are_reported_by_id(site: FakeSite) -> None:
     learner = SiteNode(site, "z")
     await learner.join_log()
-    await learner.cluster.register()
+    await learner.local_node.register()
     await site.settled()
     async with served(site.nodes["n"]) as ask:
         roles = {node["name"]: node["role"] for node in (await ask("GET", "/nodes")).body}
@@ -192,7 +191,7 @@ async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatc
     monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
     monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 5.0)
     leader, follower = site.nodes["m"], site.nodes["n"]
-    async with served(follower) as ask, background_tasks(follower.reports.run()):
+    async with served(follower) as ask, background_tasks(follower.heartbeats.run()):
         assert (await ask("DELETE", "/nodes/x")).body["code"] == "not_found"
         await turns()  # an overview that is still in flight would look fresh
         site.clock.advance(heartbeats_module.MAX_AGE_S)

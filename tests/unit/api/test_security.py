@@ -10,11 +10,9 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.protocol import host_check
-from ariacluster_node.api import events as events_api
 from ariacluster_node.api import http as http_module
 from ariacluster_node.api import limits
 from ariacluster_node.api import limits as room
-from ariacluster_node.api.app import make_app
 from ariacluster_node.api.limits import ConnectionLimiter, running_server
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.state.commands import Register
@@ -78,8 +76,7 @@ async def site() -> FakeSite:
 @asynccontextmanager
 async def served(site: FakeSite) -> AsyncIterator[ApiClient]:
     node = site.nodes["m"]
-    app = make_app(node.services, guard=RequestGuard(host_check.KnownHosts(["nas", "Aria.Example.org:8000"])))
-    events_api.add_routes(app, node.hub)
+    app = node.create_app(RequestGuard(host_check.KnownHosts(["nas", "Aria.Example.org:8000"])))
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken) as gate:
             api = ApiClient(gate, taken.getsockname()[1])
@@ -267,7 +264,7 @@ async def test_client_that_never_finishes_its_headers_is_disconnected(
 async def test_client_that_does_not_read_is_disconnected(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(room, "WRITE_TIMEOUT_S", 0.1)
     monkeypatch.setattr(room, "SWEEP_INTERVAL_S", 0.02)
-    monkeypatch.setattr(site.nodes["m"].overviews, "cluster", lambda: "x" * 20_000_000)
+    monkeypatch.setattr(site.nodes["m"].overview, "cluster", lambda: "x" * 20_000_000)
     async with served(site) as api:
         line = await api.line()
         await line.send("GET /cluster HTTP/1.1\r\nHost: nas\r\n\r\n")

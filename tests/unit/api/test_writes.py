@@ -12,7 +12,6 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import MAX_DOCUMENT, FailureKind
-from ariacluster_node.api.app import make_app
 from ariacluster_node.api.tasks import MAX_SUBMIT
 from ariacluster_node.state.commands import Assign, Fail, Pause, Register, Start, Submit
 from tests.support import serving
@@ -45,7 +44,7 @@ class ApiClient:
 
 @asynccontextmanager
 async def served(node: SiteNode) -> AsyncIterator[ApiClient]:
-    async with serving.served(make_app(node.services)) as runner, aiohttp.ClientSession() as session:
+    async with serving.served(node.create_app()) as runner, aiohttp.ClientSession() as session:
         yield ApiClient(session, serving.port_of(runner))
 
 
@@ -188,7 +187,7 @@ async def test_oversized_document_is_refused_by_every_upload_method(
     _, known = await ask("POST", "/tasks/batch", {"tasks": [wanted]})
     problem = known["results"][0]["problem"]
     assert (problem["status"], problem["field"], problem["detail"]) == (413, kind, sentence)
-    assert not any(node.store.kept for node in site.nodes.values())
+    assert not any([await node.document_folder.list_digests() for node in site.nodes.values()])
 
 
 async def test_fields_beside_a_document_are_limited(ask: ApiClient) -> None:

@@ -8,21 +8,15 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
-from aiohttp import web
 
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
 from ariacluster.messages import to_text
-from ariacluster_node.api.app import make_app
 from ariacluster_node.api.security import RequestGuard
-from ariacluster_node.aria2_rpc import routes as aria2_rpc
-from ariacluster_node.aria2_rpc.lists import TaskLists
-from ariacluster_node.aria2_rpc.live_details import Details
-from ariacluster_node.aria2_rpc.methods import Aria2Methods
-from ariacluster_node.aria2_rpc.notifications import Notifier
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Resume, Start, Submit
 from tests.support import serving
-from tests.support.fake_site import FakeSite, SiteNode, until, working
+from tests.support.fake_site import FakeSite, until, working
 from tests.support.torrent import bencode
 
 URL = "http://origin/file.bin"
@@ -60,17 +54,11 @@ class RpcClient:
         return "".join([entry["gid"][0] for entry in await self.call(method, *parameters, ["gid"])])
 
 
-def make_rpc_app(node: SiteNode, clock: Any, secret: str = "") -> web.Application:
-    app = make_app(node.services, guard=RequestGuard(has_rpc_secret=bool(secret)))
-    lists = TaskLists(node.replica, node.node_status, clock)
-    methods = Aria2Methods(node.services, lists, Details(node.services, lists, node.documents), secret=secret)
-    aria2_rpc.add_routes(app, methods, Notifier(node.replica))
-    return app
-
-
 @asynccontextmanager
 async def served(site: FakeSite, name: str = "m", *, secret: str = "") -> AsyncIterator[RpcClient]:
-    app = make_rpc_app(site.nodes[name], site.clock, secret)
+    node = site.nodes[name]
+    node.settings = msgspec.structs.replace(node.settings, rpc_secret=secret)
+    app = node.create_app(RequestGuard(has_rpc_secret=bool(secret)))
     async with serving.served(app) as runner, aiohttp.ClientSession() as session:
         yield RpcClient(session, f"http://127.0.0.1:{serving.port_of(runner)}")
 

@@ -29,7 +29,7 @@ async def fresh(lan: FakeSite, name: str) -> SiteNode:
 
 async def announced(node: SiteNode) -> SiteNode:
     assert node.discovery
-    await node.discovery.start(node.cluster.announcement())
+    await node.discovery.start(node.local_node.announcement())
     return node
 
 
@@ -44,7 +44,7 @@ async def test_new_node_contacts_known_nodes_before_creating_cluster(lan: FakeSi
     first, second = await fresh(lan, "a"), await fresh(lan, "b")
     assert (await first.bootstrap.run()).single_node
     assert calls(lan, "exchange_nodes") == [second.api_address], "once is enough"
-    assert [other.node_id for other in second.lan.nodes()] == [first.me.id]
+    assert [other.node_id for other in second.discovered.nodes()] == [first.me.id]
 
 
 async def test_invited_node_is_not_waited_for(lan: FakeSite) -> None:
@@ -53,8 +53,8 @@ async def test_invited_node_is_not_waited_for(lan: FakeSite) -> None:
     await announced(first)
     await announced(known)
     assert (await asyncio.wait_for(first.bootstrap.run(), 5)).single_node
-    await known.cluster.save_membership(WELCOME)
-    assert not known.cluster.announcement().invited
+    await known.local_node.save_membership(WELCOME)
+    assert not known.local_node.announcement().invited
 
 
 async def test_silent_address_does_not_delay_joining(lan: FakeSite) -> None:
@@ -68,7 +68,7 @@ async def test_reported_cluster_is_joined(lan: FakeSite) -> None:
     """The node discovers only `b`, which knows of the cluster."""
     node, other = await fresh(lan, "a"), await fresh(lan, "b")
     member = SiteNode(lan, "m")  # announces nothing
-    other.lan.add(member.cluster.announcement())
+    other.discovered.add(member.local_node.announcement())
     membership = await asyncio.wait_for(node.bootstrap.run(), 5)
     assert membership.cluster_id == WELCOME.cluster_id
     assert calls(lan, "request_join") == [member.api_address]
@@ -77,9 +77,9 @@ async def test_reported_cluster_is_joined(lan: FakeSite) -> None:
 async def test_reported_node_with_smaller_id_is_waited_for(lan: FakeSite) -> None:
     smaller = SiteNode(lan, "0", membership=None)  # announces nothing
     node, other = await fresh(lan, "a"), await fresh(lan, "b")
-    other.lan.add(smaller.cluster.announcement())
+    other.discovered.add(smaller.local_node.announcement())
     waiting = asyncio.create_task(node.bootstrap.run())
-    await until(lambda: smaller.me.id in [received.node_id for received in node.lan.nodes()])
+    await until(lambda: smaller.me.id in [received.node_id for received in node.discovered.nodes()])
     await asyncio.sleep(0.02)
     assert not waiting.done()
     lan.clock.advance(60)  # second-hand reports expire
@@ -91,8 +91,8 @@ async def test_reported_node_is_contacted(lan: FakeSite) -> None:
     """`a` discovers `b`, `b` knows `c`, and `c` knows the cluster."""
     node, other, third = await fresh(lan, "a"), await fresh(lan, "b"), SiteNode(lan, "c", membership=None)
     member = SiteNode(lan, "m")
-    other.lan.add(third.cluster.announcement())
-    third.lan.add(member.cluster.announcement())
+    other.discovered.add(third.local_node.announcement())
+    third.discovered.add(member.local_node.announcement())
     membership = await asyncio.wait_for(node.bootstrap.run(), 5)
     assert membership.cluster_id == WELCOME.cluster_id
     assert calls(lan, "exchange_nodes") == [other.api_address, third.api_address]
@@ -100,7 +100,7 @@ async def test_reported_node_is_contacted(lan: FakeSite) -> None:
 
 async def test_nodes_of_other_clusters_are_not_contacted(lan: FakeSite) -> None:
     outsider = SiteNode(lan, "b", membership=None)
-    outsider.cluster.cluster_name = "attic"
+    outsider.local_node.cluster_name = "attic"
     await announced(outsider)
     assert (await (await fresh(lan, "a")).bootstrap.run()).single_node
     assert lan.peers.calls == []
@@ -124,7 +124,7 @@ def remembering(site: FakeSite, name: str, *others: SiteNode, **api_addresses: s
     node = SiteNode(site, name)
     known = {other.me.id: other.api_address for other in others}
     own = {node.me.id: api_addresses["was_at"]} if "was_at" in api_addresses else {}
-    node.cluster.membership = msgspec.structs.replace(WELCOME, api_addresses={**known, **own})
+    node.local_node.membership = msgspec.structs.replace(WELCOME, api_addresses={**known, **own})
     return node
 
 
@@ -141,7 +141,7 @@ def answering_at(site: FakeSite, node: SiteNode, endpoint: str) -> None:
 async def refused(node: SiteNode, where: str) -> None:
     with pytest.raises(StartFailed, match=rf"{node.me.id}\) is already running as .* at {where}.*empty data folder"):
         await node.bootstrap.run()
-    assert node.remembered == []
+    assert node.node_state.memberships == []
 
 
 async def test_copy_at_last_address_stops_start(site: FakeSite) -> None:
@@ -154,8 +154,8 @@ async def test_copy_at_last_address_stops_start(site: FakeSite) -> None:
 async def test_copy_known_to_others_stops_start(site: FakeSite) -> None:
     [member] = await site.up("m")
     original = SiteNode(site, "a")
-    original.cluster.member = msgspec.structs.replace(original.me, address="old")
-    member.lan.add(original.cluster.announcement())
+    original.local_node.member = msgspec.structs.replace(original.me, address="old")
+    member.discovered.add(original.local_node.announcement())
     copied = remembering(site, "a", member, was_at="a:8000")
     answering_at(site, original, "old:8000")
     await refused(copied, "old:8000")
@@ -174,14 +174,14 @@ async def test_own_old_address_is_not_a_copy(site: FakeSite) -> None:
     """The same run of the node answers at the old address, for example because the machine has two."""
     node = remembering(site, "a", was_at="old:8000")
     answering_at(site, node, "old:8000")
-    assert await node.bootstrap.run() == node.cluster.membership
+    assert await node.bootstrap.run() == node.local_node.membership
     assert ("exchange_nodes", "old:8000") in site.peers.calls
 
 
 async def test_other_node_at_old_address_is_not_a_copy(site: FakeSite) -> None:
     node, other = remembering(site, "a", was_at="old:8000"), SiteNode(site, "b")
     answering_at(site, other, "old:8000")
-    assert await node.bootstrap.run() == node.cluster.membership
+    assert await node.bootstrap.run() == node.local_node.membership
     assert ("exchange_nodes", "old:8000") in site.peers.calls
 
 
@@ -195,14 +195,14 @@ async def test_start_continues_if_nobody_answers(site: FakeSite) -> None:
     gone = SiteNode(site, "m")
     node = remembering(site, "a", gone, was_at="old:8000")
     site.peers.unreachable |= {gone.api_address, "old:8000"}
-    before: Membership | None = node.cluster.membership
+    before: Membership | None = node.local_node.membership
     assert await node.bootstrap.run() == before
     assert set(site.peers.calls) == {("exchange_nodes", gone.api_address), ("exchange_nodes", "old:8000")}
-    assert node.remembered == []
+    assert node.node_state.memberships == []
 
 
 async def test_members_learn_that_node_is_back(site: FakeSite) -> None:
     [member] = await site.up("m")
     node = remembering(site, "a", member, was_at="old:8000")
     await node.bootstrap.run()
-    assert [received.api_address for received in member.lan.nodes()] == [node.api_address]
+    assert [received.api_address for received in member.discovered.nodes()] == [node.api_address]

@@ -1,5 +1,6 @@
 import asyncio
 from collections.abc import Callable
+from unittest.mock import call, patch
 
 import msgspec
 import pytest
@@ -43,7 +44,7 @@ def fresh(site: FakeSite, name: str, *invited_by: str) -> SiteNode:
 
 async def announced(node: SiteNode) -> SiteNode:
     assert node.discovery
-    await node.discovery.start(node.cluster.announcement())
+    await node.discovery.start(node.local_node.announcement())
     return node
 
 
@@ -64,17 +65,17 @@ async def test_new_node_without_discovery_creates_cluster(site: FakeSite) -> Non
     membership = await node.bootstrap.run()
     assert membership.cluster_name == "default"
     assert membership.peers == {node.me.id: node.me.raft_address}
-    assert node.cluster.creates_log
+    assert node.local_node.creates_log
     assert len(bytes.fromhex(membership.key)) == 32
-    assert node.cluster.membership == membership
-    assert node.remembered == [membership], "saved before it is used"
+    assert node.local_node.membership == membership
+    assert node.node_state.memberships == [membership], "saved before it is used"
     assert (await fresh(site, "b").bootstrap.run()).key != membership.key
 
 
 async def test_saved_membership_is_kept(lan: FakeSite) -> None:
     node = await announced(SiteNode(lan, "a"))
     assert await node.bootstrap.run() == WELCOME
-    assert node.remembered == []
+    assert node.node_state.memberships == []
     assert lan.peers.calls == []
 
 
@@ -90,14 +91,14 @@ async def test_found_cluster_is_joined(lan: FakeSite) -> None:
         WELCOME, peers={member.me.id: member.me.raft_address}, api_addresses={member.me.id: member.api_address}
     )
     assert await node.bootstrap.run() == membership, "it learns the member's Raft address"
-    assert node.remembered == [membership]
-    assert not node.cluster.creates_log
+    assert node.node_state.memberships == [membership]
+    assert not node.local_node.creates_log
     assert lan.peers.calls == [("request_join", member.api_address)]
 
 
 async def test_cluster_of_another_name_is_not_joined(lan: FakeSite) -> None:
     outsider = SiteNode(lan, "0")
-    outsider.cluster.cluster_name = "attic"
+    outsider.local_node.cluster_name = "attic"
     await announced(outsider)
     node = await announced(fresh(lan, "a"))
     assert (await node.bootstrap.run()).peers == {node.me.id: node.me.raft_address}
@@ -109,14 +110,14 @@ async def test_node_with_smallest_id_creates_cluster_and_others_wait(lan: FakeSi
     waiting = asyncio.create_task(second.bootstrap.run())
     await asyncio.sleep(0.02)
     assert not waiting.done()
-    assert second.remembered == []
+    assert second.node_state.memberships == []
     founded = await first.bootstrap.run()
     assert first.discovery
-    await first.discovery.update(first.cluster.announcement())
+    await first.discovery.update(first.local_node.announcement())
     assert founded.single_node
     assert await asyncio.wait_for(waiting, 5) == msgspec.structs.replace(founded, single_node=False)
-    assert first.remembered[-1].single_node is False, "saved before the key is shared"
-    assert first.cluster.creates_log and not second.cluster.creates_log
+    assert first.node_state.memberships[-1].single_node is False, "saved before the key is shared"
+    assert first.local_node.creates_log and not second.local_node.creates_log
 
 
 async def test_waiting_node_creates_cluster_when_the_other_leaves(lan: FakeSite) -> None:
@@ -163,7 +164,7 @@ async def joined(site: FakeSite, name: str, *api_addresses: str) -> SiteNode:
 async def test_joined_node_is_registered_as_learner(site: FakeSite) -> None:
     [leader] = await site.up("m")
     node = await joined(site, "a", leader.api_address)
-    await node.cluster.register()
+    await node.local_node.register()
     assert site.consensus.voters == [leader.me.id], "voters are chosen elsewhere"
     await site.settled()
     assert leader.replica.table.members[node.me.id].name == "a"
@@ -175,13 +176,13 @@ async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> No
     """Drain state and limits survive a restart and don't trigger another registration."""
     [leader] = await site.up("m")
     node = await joined(site, "a", leader.api_address)
-    await node.cluster.register()
+    await node.local_node.register()
     await leader.replica.propose([Drain(node.me.id, 0), SetNodeLimits(node.me.id, NodeLimits(slots=9))])
     await site.settled()
     known = leader.replica.table.members[node.me.id]
     entries = len(leader.replica.table.recent_proposals)
     async with asyncio.timeout(5):
-        await node.cluster.register()
+        await node.local_node.register()
     await site.settled()
     assert leader.replica.table.members[node.me.id] == known
     assert len(leader.replica.table.recent_proposals) == entries, "nothing to register"
@@ -192,8 +193,9 @@ async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
     [leader] = await site.up("m")
     node = await joined(site, "a", leader.api_address)
     site.consensus.full = True
-    registering = asyncio.create_task(node.cluster.register())
-    await until(lambda: node.noted == [WELCOME.cluster_id])
+    with patch.object(node.node_state, "record_log", wraps=node.node_state.record_log) as record_log:
+        registering = asyncio.create_task(node.local_node.register())
+        await until(lambda: record_log.await_args_list == [call(WELCOME.cluster_id)])
     assert node.me.id not in leader.replica.table.members
     site.consensus.full = False
     await asyncio.wait_for(registering, 5)
@@ -205,9 +207,10 @@ async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> 
     await node.bootstrap.run()
     site.consensus.stuck.add(node.me.id)
     await node.join_log()
-    registering = asyncio.create_task(node.cluster.register())
-    await turns()
-    assert node.noted == []
+    with patch.object(node.node_state, "record_log") as record_log:
+        registering = asyncio.create_task(node.local_node.register())
+        await turns()
+    record_log.assert_not_called()
     assert node.me.id not in leader.replica.table.members
     site.consensus.stuck.clear()
     site.consensus._settle()
@@ -220,24 +223,24 @@ async def test_unregistered_node_registers_after_restart(site: FakeSite) -> None
         site, "a", membership=msgspec.structs.replace(WELCOME, peers={leader.me.id: leader.me.raft_address})
     )
     await back.bootstrap.run()
-    assert not back.cluster.creates_log
+    assert not back.local_node.creates_log
     await back.join_log()
-    await asyncio.wait_for(back.cluster.register(), 5)
+    await asyncio.wait_for(back.local_node.register(), 5)
     assert site.peers.calls == [], "a member sends no join request"
 
 
 async def test_node_registers_only_after_changes(site: FakeSite) -> None:
     node = SiteNode(site, "a")
     await node.join_log()
-    await node.cluster.register()
+    await node.local_node.register()
     entries = len(site.consensus._log)
     assert entries == 1
     joined_at = node.replica.table.members[node.me.id].joined_at
     site.clock.advance(60)
-    await node.cluster.register()
+    await node.local_node.register()
     assert len(site.consensus._log) == entries
-    node.cluster.member = msgspec.structs.replace(node.me, slots=9)
-    await node.cluster.register()
+    node.local_node.member = msgspec.structs.replace(node.me, slots=9)
+    await node.local_node.register()
     assert len(site.consensus._log) == entries + 1
     member = node.replica.table.members[node.me.id]
     assert (member.slots, member.joined_at) == (9, joined_at)
@@ -248,7 +251,7 @@ async def test_registration_waits_for_leader(site: FakeSite) -> None:
     await node.join_log()
     await turns()
     site.consensus.depose()
-    registering = asyncio.create_task(node.cluster.register())
+    registering = asyncio.create_task(node.local_node.register())
     await turns()
     assert not registering.done()
     site.consensus.lead(node.me.id)
@@ -260,13 +263,13 @@ async def test_registration_waits_for_leader(site: FakeSite) -> None:
 
 async def test_node_without_cluster_admits_nobody(site: FakeSite) -> None:
     with pytest.raises(NotReady):
-        await fresh(site, "a").cluster.admit(applicant(SiteNode(site, "b")))
+        await fresh(site, "a").local_node.admit(applicant(SiteNode(site, "b")))
 
 
 async def test_request_for_another_cluster_is_refused(site: FakeSite) -> None:
     [node] = await site.up("m")
     with pytest.raises(Conflict, match="--cluster default") as caught:
-        await node.cluster.admit(applicant(SiteNode(site, "a"), cluster_name="attic"))
+        await node.local_node.admit(applicant(SiteNode(site, "a"), cluster_name="attic"))
     assert caught.value.field == "cluster_name"
 
 
@@ -275,14 +278,14 @@ async def test_known_member_id_is_refused(site: FakeSite) -> None:
     node, other = await site.up("mn")
     for cloned in (node, other):
         with pytest.raises(Conflict, match="copied") as caught:
-            await node.cluster.admit(applicant(cloned))
+            await node.local_node.admit(applicant(cloned))
         assert caught.value.field == "node_id"
 
 
 async def test_unregistered_node_may_ask_again(site: FakeSite) -> None:
     [node] = await site.up("m")
     other = fresh(site, "a", node.api_address)
-    assert await node.cluster.admit(applicant(other)) == await node.cluster.admit(applicant(other))
+    assert await node.local_node.admit(applicant(other)) == await node.local_node.admit(applicant(other))
 
 
 async def test_copy_of_connected_learner_is_refused(site: FakeSite) -> None:
@@ -290,13 +293,13 @@ async def test_copy_of_connected_learner_is_refused(site: FakeSite) -> None:
     learner = await joined(site, "a", node.api_address)
     await site.settled()
     with pytest.raises(Conflict, match="copied"):
-        await node.cluster.admit(applicant(learner))
+        await node.local_node.admit(applicant(learner))
 
 
 async def test_copy_of_this_node_is_refused(site: FakeSite) -> None:
     node = SiteNode(site, "m")
     with pytest.raises(Conflict, match="copied"):
-        await node.cluster.admit(applicant(node))
+        await node.local_node.admit(applicant(node))
 
 
 # -- peers and roles --------------------------------------------------------------------------------------------
@@ -304,12 +307,12 @@ async def test_copy_of_this_node_is_refused(site: FakeSite) -> None:
 
 async def test_changed_peers_are_saved(site: FakeSite) -> None:
     [leader] = await site.up("m")
-    async with background_tasks(leader.cluster.run()):
-        await until(lambda: len(leader.remembered) == 1)
-        assert leader.remembered[-1].peers == {leader.me.id: leader.me.raft_address}
+    async with background_tasks(leader.local_node.run()):
+        await until(lambda: len(leader.node_state.memberships) == 1)
+        assert leader.node_state.memberships[-1].peers == {leader.me.id: leader.me.raft_address}
         node = await joined(site, "a", leader.api_address)
-        await node.cluster.register()
-        await until(lambda: len(leader.remembered) == 2)
+        await node.local_node.register()
+        await until(lambda: len(leader.node_state.memberships) == 2)
         await until(lambda: node.me.id in leader.replica.table.members)
         site.consensus.voters.append(node.me.id)
         site.consensus.depose()
@@ -318,25 +321,29 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
         await turns()
     both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
     api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
-    assert leader.remembered[-1] == msgspec.structs.replace(WELCOME, peers=both, api_addresses=api_addresses)
-    assert leader.cluster.membership == leader.remembered[-1], "the next node to join learns of all peers"
-    assert len(leader.remembered) == 2, "a new leader or voter is not saved"
+    assert leader.node_state.memberships[-1] == msgspec.structs.replace(
+        WELCOME, peers=both, api_addresses=api_addresses
+    )
+    assert leader.local_node.membership == leader.node_state.memberships[-1], (
+        "the next node to join learns of all peers"
+    )
+    assert len(leader.node_state.memberships) == 2, "a new leader or voter is not saved"
 
 
 async def test_removed_peers_are_forgotten(site: FakeSite) -> None:
     node, _, gone = await site.up("mna")
-    async with background_tasks(node.cluster.run()):
-        await until(lambda: bool(node.remembered) and gone.me.id in node.remembered[-1].peers)
+    async with background_tasks(node.local_node.run()):
+        await until(lambda: bool(node.node_state.memberships) and gone.me.id in node.node_state.memberships[-1].peers)
         await site.commit(Unregister(gone.me.id))
-        await until(lambda: gone.me.id not in node.remembered[-1].peers)
+        await until(lambda: gone.me.id not in node.node_state.memberships[-1].peers)
 
 
 async def test_last_consensus_address_is_saved(site: FakeSite) -> None:
     node, other = await site.up("mn")
-    async with background_tasks(node.cluster.run()):
-        await until(lambda: bool(node.remembered) and other.me.id in node.remembered[-1].peers)
+    async with background_tasks(node.local_node.run()):
+        await until(lambda: bool(node.node_state.memberships) and other.me.id in node.node_state.memberships[-1].peers)
         other.consensus._listens = "10.0.0.9:8001"
-        await until(lambda: node.remembered[-1].peers[other.me.id] == "10.0.0.9:8001")
+        await until(lambda: node.node_state.memberships[-1].peers[other.me.id] == "10.0.0.9:8001")
 
 
 async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -348,17 +355,17 @@ async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pyte
         failed_attempts += 1
         raise StartFailed("no room")
 
-    monkeypatch.setattr(node.memory, "save_membership", full)
-    async with background_tasks(node.cluster.run()):
+    monkeypatch.setattr(node.node_state, "save_membership", full)
+    async with background_tasks(node.local_node.run()):
         await until(lambda: failed_attempts >= 2)
 
 
 async def test_nothing_is_saved_from_outdated_log(site: FakeSite) -> None:
     [node] = await site.up("m")
     node.consensus._ready = False
-    async with background_tasks(node.cluster.run()):
+    async with background_tasks(node.local_node.run()):
         await asyncio.sleep(0.01)
-    assert node.remembered == []
+    assert node.node_state.memberships == []
 
 
 async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -371,9 +378,9 @@ async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.
     await announced(node)
     outsider = SiteNode(lan, "z", membership=msgspec.structs.replace(WELCOME, cluster_id="d" * 16))
     await announced(outsider)
-    async with background_tasks(node.cluster.run()):
+    async with background_tasks(node.local_node.run()):
         await until(lambda: learned == [(other.me.id, "n:8001")])
-        moved = msgspec.structs.replace(other.cluster.announcement(), address="10.0.0.9", raft_port=9001)
+        moved = msgspec.structs.replace(other.local_node.announcement(), address="10.0.0.9", raft_port=9001)
         lan.air.entries[other.me.id] = moved
         await until(lambda: learned[1:] == [(other.me.id, "10.0.0.9:9001")])
         lan.air.entries[other.me.id] = msgspec.structs.replace(moved, address="fd00::9")
@@ -387,24 +394,24 @@ async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.
 async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> None:
     node, other = await lan.up("mn")
     await announced(node)
-    await node.cluster.register()
-    async with background_tasks(node.cluster.run()):
+    await node.local_node.register()
+    async with background_tasks(node.local_node.run()):
         await asyncio.sleep(0.02)
-        assert node.cluster.announcement().address == "m"
+        assert node.local_node.announcement().address == "m"
         node.address = "10.0.0.7"
         await until(lambda: other.replica.table.members[node.me.id].raft_address == "10.0.0.7:8001")
+        await until(lambda: lan.air.entries[node.me.id].address == "10.0.0.7")
     assert other.replica.table.members[node.me.id].api_address == "10.0.0.7:8000"
-    assert lan.air.entries[node.me.id].address == "10.0.0.7"
-    assert node.cluster.membership and node.cluster.membership.peers[node.me.id] == "10.0.0.7:8001"
+    assert node.local_node.membership and node.local_node.membership.peers[node.me.id] == "10.0.0.7:8001"
 
 
 async def test_failed_address_change_is_retried(site: FakeSite) -> None:
     node, other = await site.up("mn")
-    await node.cluster.register()
+    await node.local_node.register()
     site.consensus.full = True
-    async with background_tasks(node.cluster.run()):
+    async with background_tasks(node.local_node.run()):
         node.address = "10.0.0.7"
-        await until(lambda: node.cluster.member.address == "10.0.0.7")
+        await until(lambda: node.local_node.member.address == "10.0.0.7")
         assert other.replica.table.members[node.me.id].address == "m"
         site.consensus.full = False
         await until(lambda: other.replica.table.members[node.me.id].address == "10.0.0.7")
@@ -412,47 +419,47 @@ async def test_failed_address_change_is_retried(site: FakeSite) -> None:
 
 async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
     node, _ = await site.up("mn")
-    await node.cluster.register()
-    async with background_tasks(node.cluster.run()):
+    await node.local_node.register()
+    async with background_tasks(node.local_node.run()):
         await site.commit(Unregister(node.me.id))
-        await until(lambda: node.cluster._was_removed)
+        await until(lambda: node.local_node._was_removed)
         node.address = "10.0.0.7"
-        await until(lambda: node.cluster.member.address == "10.0.0.7")
+        await until(lambda: node.local_node.member.address == "10.0.0.7")
         await asyncio.sleep(0.02)
     assert node.me.id not in node.replica.table.members
-    await node.cluster.register()
+    await node.local_node.register()
     assert node.me.id in node.replica.table.members, "but when it is started again"
 
 
 async def test_leader_and_own_lead_are_known(site: FakeSite) -> None:
     leader, follower = await site.up("mn")
-    assert leader.cluster.leader() == follower.cluster.leader() == leader.replica.table.members[leader.me.id]
-    assert leader.cluster.require_lead() == site.consensus.term
+    assert leader.local_node.leader() == follower.local_node.leader() == leader.replica.table.members[leader.me.id]
+    assert leader.local_node.require_lead() == site.consensus.term
     with pytest.raises(NoLeader):
-        follower.cluster.require_lead()
+        follower.local_node.require_lead()
     site.consensus.depose()
-    assert leader.cluster.leader() is None
+    assert leader.local_node.leader() is None
     with pytest.raises(NoLeader):
-        leader.cluster.require_lead()
+        leader.local_node.require_lead()
 
 
 async def test_member_roles(site: FakeSite) -> None:
     node, voter = await site.up("mn")
     outsider = SiteNode(site, "z")
     await site.commit(Register(outsider.me))
-    assert [node.cluster.role(requested_by.me) for requested_by in (node, voter, outsider)] == [
+    assert [node.local_node.role(requested_by.me) for requested_by in (node, voter, outsider)] == [
         "leader",
         "voter",
         "learner",
     ]
-    assert outsider.cluster.role(node.me) == "learner", "no higher role without consensus"
-    assert outsider.cluster.leader() is None
+    assert outsider.local_node.role(node.me) == "learner", "no higher role without consensus"
+    assert outsider.local_node.leader() is None
 
 
 async def test_announcement_names_cluster_once_joined(site: FakeSite) -> None:
     node = fresh(site, "a")
-    assert node.cluster.announcement().cluster_id == ""
+    assert node.local_node.announcement().cluster_id == ""
     membership: Membership = await node.bootstrap.run()
-    received = node.cluster.announcement()
+    received = node.local_node.announcement()
     assert (received.cluster_id, received.cluster_name) == (membership.cluster_id, "default")
     assert (received.node_id, received.api_address, received.raft_address) == (node.me.id, "a:8000", "a:8001")

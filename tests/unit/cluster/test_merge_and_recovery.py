@@ -1,6 +1,7 @@
 """Cluster merge: which nodes move, when, and that no state is lost."""
 
 import asyncio
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -13,7 +14,7 @@ from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
-from ariacluster_node.cluster.node_state import PendingImport
+from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state import replica as replica_module
@@ -89,14 +90,14 @@ class World:
         await self.start(node)
         self.clusters[cluster_id].voters.append(node.me.id)
         self.clusters[cluster_id]._settle()
-        await node.cluster.register()
+        await node.local_node.register()
         await self.announce(node)
         return node
 
     async def start(self, node: SiteNode) -> None:
         """Join the node's cluster, as `main` does."""
-        assert node.cluster.membership
-        shared = self.clusters.setdefault(node.cluster.membership.cluster_id, FakeCluster())
+        assert node.local_node.membership
+        shared = self.clusters.setdefault(node.local_node.membership.cluster_id, FakeCluster())
         node.consensus = FakeConsensus(node.replica, cluster=shared, me=node.me.id, listens=node.me.raft_address)
         await node.consensus.start()
         node.replica.attach(node.consensus)
@@ -107,14 +108,14 @@ class World:
 
     async def announce(self, node: SiteNode) -> None:
         assert node.discovery
-        await node.discovery.start(node.cluster.announcement())
+        await node.discovery.start(node.local_node.announcement())
 
     async def lives(self, node: SiteNode) -> None:
         """Run the loop of `main`, which moves from cluster to cluster."""
         while True:
             into = await node.cluster_merge.wait_for_merge()
             await self.go(node, into)
-            await node.cluster.register()
+            await node.local_node.register()
             await node.cluster_merge.import_state()
             await self.announce(node)
 
@@ -158,8 +159,13 @@ async def ended(task: "asyncio.Task[Membership]") -> None:
 
 
 def belongs(node: SiteNode) -> str:
-    assert node.cluster.membership
-    return node.cluster.membership.cluster_id
+    assert node.local_node.membership
+    return node.local_node.membership.cluster_id
+
+
+def pending_imports(node: SiteNode) -> list[str]:
+    """Return the ids of the clusters for which the data folder has state to import."""
+    return [path.name.rpartition("-")[2] for path in node.node_state.folder.glob("pending-import-*")]
 
 
 def calls(world: World, what: str) -> list[str]:
@@ -188,7 +194,7 @@ async def test_lone_node_joins_other_cluster_after_delay(world: World, monkeypat
     assert (into.cluster_id, into.key) == (GROWN, GROWN)
     assert belongs(alone) == ALONE, "it has not moved yet"
     with pytest.raises(NotReady, match="merging into another"):
-        await alone.cluster.admit(applicant("x"))
+        await alone.local_node.admit(applicant("x"))
 
 
 async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -203,8 +209,8 @@ async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest
     world.clock.advance(MERGE_DELAY_S * 9)
     await world.looks(old, monkeypatch)
     assert not stays.done()
-    assert not old.cluster.leaving
-    assert old.remembered[-1].single_node is False, "it admitted a node"
+    assert not old.local_node.leaving
+    assert old.node_state.memberships[-1].single_node is False, "it admitted a node"
     await ended(stays)
 
 
@@ -213,7 +219,7 @@ async def test_node_that_admitted_another_stays(world: World, monkeypatch: pytes
     alone = await world.node("a", ALONE, single_node=True, created_at=9)
     wait_for_merge = leaving(alone)
     await world.looks(alone, monkeypatch)
-    await alone.cluster._update_membership(single_node=False)
+    await alone.local_node._update_membership(single_node=False)
     world.clock.advance(MERGE_DELAY_S * 2)
     await world.looks(alone, monkeypatch)
     assert not wait_for_merge.done()
@@ -231,8 +237,8 @@ async def test_node_that_admits_another_while_joining_stays(world: World, monkey
     async def late(*args: object, **options: object) -> Membership | None:
         nonlocal join_requests
         join_requests += 1
-        assert alone.cluster.leaving, "no more nodes are admitted"
-        await alone.cluster._update_membership(single_node=False)
+        assert alone.local_node.leaving, "no more nodes are admitted"
+        await alone.local_node._update_membership(single_node=False)
         return await real(*args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(alone.cluster_merge, "_request_join", late)
@@ -242,8 +248,8 @@ async def test_node_that_admits_another_while_joining_stays(world: World, monkey
     await until(lambda: join_requests > 0)
     await world.looks(alone, monkeypatch)
     assert not wait_for_merge.done()
-    assert not alone.cluster.leaving, "it admits nodes again"
-    await alone.cluster.admit(applicant("x"))
+    assert not alone.local_node.leaving, "it admits nodes again"
+    await alone.local_node.admit(applicant("x"))
     assert join_requests == 1
     await ended(wait_for_merge)
 
@@ -256,7 +262,7 @@ async def test_refused_node_stays_and_retries(world: World, monkeypatch: pytest.
     await world.looks(alone, monkeypatch)
     world.clock.advance(MERGE_DELAY_S)
     await until(lambda: len(calls(world, "request_join")) >= 2)
-    await until(lambda: not alone.cluster.leaving)  # between two attempts
+    await until(lambda: not alone.local_node.leaving)  # between two attempts
     world.site.peers.unreachable.clear()
     assert (await asyncio.wait_for(wait_for_merge, 5)).cluster_id == GROWN
 
@@ -322,7 +328,7 @@ async def test_larger_cluster_does_not_merge_by_itself(
     await world.looks(own, monkeypatch)
     assert not wait_for_merge.done()
     assert calls(world, "request_join") == []
-    await own.cluster.admit(applicant("x"))
+    await own.local_node.admit(applicant("x"))
     await ended(wait_for_merge)
 
 
@@ -379,7 +385,7 @@ async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.M
     heir = await world.node("h", THIRD, left=ALONE)
     into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, recovered_from=THIRD)
     await world.go(heir, into)
-    await heir.cluster.register()
+    await heir.local_node.register()
     await heir.replica.change(RecordMerge(ALONE))
     await world.announce(heir)
     left = await world.node("a", ALONE)
@@ -396,7 +402,7 @@ async def test_node_without_leader_joins_merged_cluster(world: World, monkeypatc
     into = await world.node("g", GROWN, left=ALONE)
     await into.replica.change(RecordMerge(ALONE))
     left = await world.node("a", ALONE)
-    await left.cluster._update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
+    await left.local_node._update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -415,7 +421,7 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
     heir = await world.node("b", GROWN, was=ALONE, left=ALONE)
     left = await world.node("a", ALONE)
     world.site.air.mute(left.me.id)
-    await left.cluster._update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
+    await left.local_node._update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -428,7 +434,7 @@ async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monk
     grown = await world.node("g", GROWN)
     left = await world.node("a", ALONE)
     with pytest.raises(Conflict, match="cluster merge") as caught:
-        await grown.cluster.admit(applicant("a", from_cluster=ALONE, disconnected=True))
+        await grown.local_node.admit(applicant("a", from_cluster=ALONE, disconnected=True))
     assert caught.value.field == "from_cluster"
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
@@ -468,7 +474,7 @@ async def test_leader_contacts_missing_voters(world: World, monkeypatch: pytest.
     world.clusters[ALONE]._settle()
     world.site.air.mute(leader.me.id)
     assert leader.replica.is_active_leader
-    await leader.cluster._update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
+    await leader.local_node._update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
     wait_for_merge = leaving(leader)
     assert (await asyncio.wait_for(wait_for_merge, 5)).recovered_from == ALONE
     assert calls(world, "exchange_nodes") == [heir.api_address], "reachable voters are not contacted"
@@ -492,7 +498,7 @@ async def test_two_clusters_merge(world: World) -> None:
     assert list(table.tasks) == [U, T]
     assert table.tasks[T].node == follower.me.id
     assert (list(table.merged_clusters), list(table.removed_ids)) == ([ALONE], [V])
-    assert follower.memory.kept == leader.memory.kept == {}
+    assert pending_imports(follower) == pending_imports(leader) == []
 
 
 async def test_merge_needs_another_cluster(world: World) -> None:
@@ -559,7 +565,7 @@ async def test_recovery_needs_lost_majority(world: World) -> None:
         world.clusters[ALONE].voters += ["x" * 8, "y" * 8]
         world.clusters[ALONE]._settle()
         await asyncio.wait_for(own.cluster_merge.recover(), 5)
-    now = own.cluster.membership
+    now = own.local_node.membership
     assert now and now.cluster_id != ALONE
     assert (now.recovered_from, now.single_node, now.peers) == (ALONE, False, {own.me.id: own.me.raft_address})
     assert now.key != ALONE
@@ -572,16 +578,19 @@ async def test_recovery_needs_lost_majority(world: World) -> None:
 INTO = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, api_addresses={})
 
 
-async def test_state_is_saved_before_membership(world: World) -> None:
+async def test_state_is_saved_before_membership(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     own = await world.node("a", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    own.memory.saved.clear()
+    writes, spy = ["save_pending_import", "save_membership", "tidy"], Mock(wraps=NodeState(own.node_state.folder))
+    for name in writes:
+        monkeypatch.setattr(own.node_state, name, getattr(spy, name))
     await world.stop(own)
     await own.cluster_merge.switch_to(INTO)
-    assert own.memory.saved == ["heritage", "membership", "tidy"]
-    assert own.cluster.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
+    assert [name for name, _, _ in spy.mock_calls] == writes
+    assert own.local_node.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
     assert (own.replica.table.tasks, own.replica.table.members, own.replica.import_done) == ({}, {}, False)
-    pending_import = own.memory.kept[GROWN]
+    pending_import = await own.node_state.pending_import(GROWN)
+    assert pending_import
     assert (pending_import.source, pending_import.target) == (ALONE, GROWN)
     assert list(log_codec.decode_snapshot(pending_import.chunks).tasks) == [T]
 
@@ -593,14 +602,14 @@ async def test_node_killed_before_saving_membership_stays(world: World, monkeypa
     async def killed(_: Membership) -> None:
         raise KeyError("killed")
 
-    monkeypatch.setattr(own.cluster, "save_membership", killed)
+    monkeypatch.setattr(own.local_node, "save_membership", killed)
     with pytest.raises(KeyError):
         await own.cluster_merge.switch_to(INTO)
     assert belongs(own) == ALONE
     assert list(own.replica.table.tasks) == [T]
     assert own.replica.import_done
-    await own.memory.tidy(ALONE)  # as at the next start
-    assert own.memory.kept == {}
+    await own.node_state.tidy(ALONE)  # as at the next start
+    assert pending_imports(own) == []
     entries = world.clusters[ALONE].last
     await own.cluster_merge.import_state()
     assert world.clusters[ALONE].last == entries
@@ -608,15 +617,15 @@ async def test_node_killed_before_saving_membership_stays(world: World, monkeypa
 
 async def test_node_killed_during_second_move_keeps_first_import(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     own = await world.node("a", ALONE)
-    await own.memory.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
+    await own.node_state.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
 
     async def killed(_: Membership) -> None:
         raise KeyError("killed")
 
-    monkeypatch.setattr(own.cluster, "save_membership", killed)
+    monkeypatch.setattr(own.local_node, "save_membership", killed)
     with pytest.raises(KeyError):
         await own.cluster_merge.switch_to(INTO)
-    await own.memory.tidy(ALONE)
+    await own.node_state.tidy(ALONE)
     await own.cluster_merge.import_state()
     assert list(own.replica.table.tasks) == [U]
 
@@ -657,7 +666,7 @@ async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypat
     rows = [Submit(f"{n:016x}", SPEC) for n in range(9)]
     given = Assign(rows[3].task, 1, BOB.id, "there")
     old: list[Command] = [Register(BOB), *rows, given, Remove(rows[0].task), RecordMerge(THIRD)]
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, *old)
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, *old))
     before = len(logged_commands(world, GROWN))
     await arriving.cluster_merge.import_state()
     table = arriving.replica.table
@@ -668,13 +677,13 @@ async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypat
     commands = logged_commands(world, GROWN)[before:]
     assert isinstance(commands[0], ImportMember), "no task names an unknown node"
     assert commands[-2:] == [RecordMerge(THIRD), RecordMerge(ALONE)]
-    assert arriving.memory.kept == {}
+    assert pending_imports(arriving) == []
     assert arriving.replica.import_done
     assert arriving.cluster_merge._merged.is_set()
 
 
 async def test_node_without_import_is_done_at_once(world: World, arriving: SiteNode) -> None:
-    arriving.memory.kept[THIRD] = packed(ALONE, THIRD, Submit(T, SPEC))  # never got there
+    await arriving.node_state.save_pending_import(packed(ALONE, THIRD, Submit(T, SPEC)))  # never got there
     before = world.clusters[GROWN].last
     await arriving.cluster_merge.import_state()
     assert world.clusters[GROWN].last == before
@@ -683,28 +692,28 @@ async def test_node_without_import_is_done_at_once(world: World, arriving: SiteN
 
 
 async def test_import_is_retried_until_complete(world: World, arriving: SiteNode) -> None:
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Submit(T, SPEC))
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
     world.clusters[GROWN].full = True
     unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
     await asyncio.sleep(0.01)
     assert not unpacking.done()
     assert not arriving.replica.import_done
-    assert arriving.memory.kept, "a crash now loses nothing"
+    assert pending_imports(arriving), "a crash now loses nothing"
     world.clusters[GROWN].full = False
     await asyncio.wait_for(unpacking, 5)
     assert list(arriving.replica.table.tasks) == [T]
-    assert arriving.memory.kept == {}
+    assert pending_imports(arriving) == []
 
 
 async def test_state_imported_by_another_member_is_skipped(world: World, arriving: SiteNode) -> None:
     """All members of a closed cluster have the same state."""
     closed = table_of(Submit(T, SPEC), MergeInto(INTO))
     await arriving.replica.propose([RecordMerge(ALONE, complete=True)])
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, table=closed)
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, table=closed))
     before = world.clusters[GROWN].last
     await arriving.cluster_merge.import_state()
     assert world.clusters[GROWN].last == before
-    assert arriving.memory.kept == {}
+    assert pending_imports(arriving) == []
     assert arriving.replica.import_done
 
 
@@ -720,14 +729,16 @@ async def test_state_is_imported_unless_merged_before(
     table = table_of(Submit(T, SPEC), *((MergeInto(INTO),) if closed else ()))
     if merged_clusters:
         await arriving.replica.propose([merged_clusters])
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, table=table)
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, table=table))
     await arriving.cluster_merge.import_state()
     assert list(arriving.replica.table.tasks) == [T]
 
 
 async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode) -> None:
     for _ in range(2):  # killed before the saved state was removed
-        arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Register(BOB), Submit(T, SPEC), Submit(U, SPEC), Remove(U))
+        await arriving.node_state.save_pending_import(
+            packed(ALONE, GROWN, Register(BOB), Submit(T, SPEC), Submit(U, SPEC), Remove(U))
+        )
         await arriving.cluster_merge.import_state()
     table = arriving.replica.table
     assert (list(table.tasks), list(table.removed_ids), list(table.merged_clusters)) == ([T], [U], [ALONE])
@@ -737,10 +748,12 @@ async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode)
 async def test_unfinished_import_moves_along(world: World) -> None:
     own = await world.node("a", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    own.memory.kept[ALONE] = packed(THIRD, ALONE, Register(BOB), Submit(U, SPEC), Submit(V, SPEC), Remove(V))
+    await own.node_state.save_pending_import(
+        packed(THIRD, ALONE, Register(BOB), Submit(U, SPEC), Submit(V, SPEC), Remove(V))
+    )
     await world.go(own, INTO)
-    assert list(own.memory.kept) == [GROWN]
-    await own.cluster.register()
+    assert pending_imports(own) == [GROWN]
+    await own.local_node.register()
     await own.cluster_merge.import_state()
     table = own.replica.table
     assert list(table.tasks) == [T, U]
@@ -755,14 +768,14 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
     """Another member has imported the closed state, but this node still has data from an earlier merge."""
     own, other = await world.node("a", ALONE), await world.node("b", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    own.memory.kept[ALONE] = packed(THIRD, ALONE, Submit(U, SPEC))
+    await own.node_state.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
     grown = await world.node("g", GROWN)
-    into = await grown.cluster.admit(applicant("b", from_cluster=ALONE))
+    into = await grown.local_node.admit(applicant("b", from_cluster=ALONE))
     await own.replica.change(MergeInto(into))
     await until(lambda: other.replica.table.successor is not None)
     for node in (other, own):
         await world.go(node, into)
-        await node.cluster.register()
+        await node.local_node.register()
         await node.cluster_merge.import_state()
     assert list(grown.replica.table.tasks) == [T, U]
     assert set(grown.replica.table.merged_clusters) == {ALONE, THIRD}
@@ -770,16 +783,16 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
 
 async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
     """The target cluster is merging too, so the state must move on with the node."""
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, Submit(T, SPEC))
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
     third = await world.node("h", THIRD)
-    into = await third.cluster.admit(applicant("a", from_cluster=GROWN))
+    into = await third.local_node.admit(applicant("a", from_cluster=GROWN))
     await arriving.replica.change(MergeInto(into))
     unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
     await asyncio.sleep(0.02)
     unpacking.cancel()
     await asyncio.wait({unpacking})
     await world.go(arriving, into)
-    await arriving.cluster.register()
+    await arriving.local_node.register()
     await arriving.cluster_merge.import_state()
     assert list(third.replica.table.tasks) == [T]
 
@@ -793,7 +806,7 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
     pending_import = packed(ALONE, GROWN, *old)
     row = log_codec.decode_snapshot(pending_import.chunks).tasks[U]
     assert len(msgspec.msgpack.encode(ImportTask(row))) > MAX_PROPOSAL_BYTES
-    arriving.memory.kept[GROWN] = pending_import
+    await arriving.node_state.save_pending_import(pending_import)
     await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
     there = arriving.replica.table.tasks
     assert list(there) == [T, U]
@@ -808,7 +821,7 @@ async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> Non
     old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), hopeless, Submit(V, SPEC))
     [outcome] = await arriving.replica.propose([Submit("4" * 16, spec)])
     assert not isinstance(outcome, Refusal), "such a task may be there"
-    arriving.memory.kept[GROWN] = packed(ALONE, GROWN, *old)
+    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, *old))
     failed_attempts = 0
     real = arriving.replica.propose
 
@@ -830,7 +843,7 @@ async def test_secrets_are_encrypted_for_new_cluster(world: World) -> None:
     create = TaskCreate(url="http://ada:s3cret@origin/f", headers=["Cookie: s3cret"], tags={"no": "node"})
     spec = (await node.submit(create, None)).id
     before = node.task(spec).spec
-    into = other.cluster.membership
+    into = other.local_node.membership
     assert into
     await world.go(node, into)
     await node.cluster_merge.import_state()
@@ -838,10 +851,10 @@ async def test_secrets_are_encrypted_for_new_cluster(world: World) -> None:
     there = other.task(spec).spec
     assert there != before and "s3cret" not in repr(there)
     for member in (node, other):
-        opened = member.secrets.decrypt(there)
+        opened = member.credentials.decrypt(there)
         assert (opened.urls, opened.headers) == (("http://ada:s3cret@origin/f",), ("Cookie: s3cret",))
     with pytest.raises(InvalidInput, match="another cluster"):
-        other.secrets.decrypt(before)
+        other.credentials.decrypt(before)
 
 
 async def test_idempotency_key_returns_its_task_after_a_merge(world: World) -> None:
@@ -857,7 +870,7 @@ async def test_idempotency_key_returns_its_task_after_a_merge(world: World) -> N
 async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> None:
     alone, other = await world.node("a", ALONE), await world.node("b", GROWN)
     usage = DayUsage(day="2026-01-01", nodes={"a": 5})
-    settings = ClusterSettings(slots=1, max_attempts=9, notify=alone.secrets.encrypt_url("ntfy://topic"))
+    settings = ClusterSettings(slots=1, max_attempts=9, notify=alone.credentials.encrypt_url("ntfy://topic"))
     await alone.replica.propose([UpdateSettings(settings), Drain(alone.me.id, 7), RecordUsage(usage)])
     await other.replica.change(UpdateSettings(ClusterSettings(slots=2)))
     late_import = list(export_commands(alone.replica.table, ALONE))
@@ -866,7 +879,7 @@ async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> 
         await alone.cluster_merge.merge(GROWN)
     table = other.replica.table
     assert (table.settings.slots, table.settings.max_attempts, table.members[alone.me.id].drain_until) == (2, 9, 7)
-    assert other.secrets.decrypt_url(table.settings.notify) == "ntfy://topic"
+    assert other.credentials.decrypt_url(table.settings.notify) == "ntfy://topic"
 
     await other.replica.propose([UpdateSettings(ClusterSettings()), Undrain(alone.me.id), *late_import])
     assert (table.settings, table.members[alone.me.id].drain_until) == (ClusterSettings(), None)

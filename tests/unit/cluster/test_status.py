@@ -28,19 +28,19 @@ def node(site: FakeSite) -> SiteNode:
 
 async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
-    assert node.members.find(other.me.id).name == node.members.find("n").name == "n"
+    assert node.node_actions.find(other.me.id).name == node.node_actions.find("n").name == "n"
     with pytest.raises(NotFound, match="node ls"):
-        node.members.find("x")
+        node.node_actions.find("x")
     await site.commit(Register(Member(id="2" * 8, name="n", address="x", port=1, raft_address="x:2")))
     with pytest.raises(Conflict, match="2 nodes"):
-        node.members.find("n")
-    assert node.members.find(other.me.id).id == other.me.id
+        node.node_actions.find("n")
+    assert node.node_actions.find(other.me.id).id == other.me.id
 
 
 async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode) -> None:
     gone = site.nodes["n"]
     await site.commit(Submit(A, SPEC), Assign(A, 1, gone.me.id, ""))
-    taken = await node.members.remove("n", force=False)
+    taken = await node.node_actions.remove("n", force=False)
     assert taken.id == gone.me.id
     assert gone.me.id not in node.replica.table.members
     node.node_status.update(StatusReport(node=node.me.id, disk_free=10**12))
@@ -50,53 +50,53 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
         await until(lambda: node.task(A).node == node.me.id)
     assert node.task(A).attempt == 2
     with pytest.raises(NotFound):
-        await node.members.remove("n", force=False)
+        await node.node_actions.remove("n", force=False)
 
 
 async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     node.node_status.update(StatusReport(node=other.me.id))
     with pytest.raises(Conflict, match="--force"):
-        await node.members.remove("n", force=False)
+        await node.node_actions.remove("n", force=False)
     assert other.me.id in node.replica.table.members
-    await node.members.remove("n", force=True)
+    await node.node_actions.remove("n", force=True)
     assert other.me.id not in node.replica.table.members
 
 
 async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> None:
-    await node.members.remove("n", force=True)
+    await node.node_actions.remove("n", force=True)
     with pytest.raises(Conflict, match="only node"):
-        await node.members.remove("m", force=True)
+        await node.node_actions.remove("m", force=True)
 
 
 async def test_follower_can_remove_node(site: FakeSite) -> None:
     follower = site.nodes["n"]
-    await follower.members.remove("m", force=True)
+    await follower.node_actions.remove("m", force=True)
     assert list(follower.replica.table.members) == [follower.me.id]
 
 
 async def test_node_is_drained_and_undrained(site: FakeSite, node: SiteNode) -> None:
-    drained = await node.members.drain("n", 60)
+    drained = await node.node_actions.drain("n", 60)
     assert node.replica.table.members[drained.id].drain_until == site.clock.now() + 60_000
-    await node.members.drain("n", 0)
+    await node.node_actions.drain("n", 0)
     assert node.replica.table.members[drained.id].drain_until == site.clock.now(), (
         "a repeated drain restarts the deadline"
     )
     for _ in range(2):
-        await node.members.undrain("n")
+        await node.node_actions.undrain("n")
         assert node.replica.table.members[drained.id].drain_until is None
     with pytest.raises(NotFound):
-        await node.members.drain("x", 0)
+        await node.node_actions.drain("x", 0)
     with pytest.raises(NotFound):
-        await node.members.undrain("x")
+        await node.node_actions.undrain("x")
 
 
 async def test_patch_changes_only_given_limits(site: FakeSite, node: SiteNode) -> None:
-    tuned = await node.members.set_limits("n", NodePatch(slots=9, download_limit=5))
+    tuned = await node.node_actions.set_limits("n", NodePatch(slots=9, download_limit=5))
     assert node.replica.table.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5)
-    await node.members.set_limits("n", NodePatch(upload_limit=7))
+    await node.node_actions.set_limits("n", NodePatch(upload_limit=7))
     assert node.replica.table.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5, upload_limit=7)
-    await node.members.set_limits("n", NodePatch(slots=None, download_limit=0))
+    await node.node_actions.set_limits("n", NodePatch(slots=None, download_limit=0))
     assert node.replica.table.members[tuned.id].limits == NodeLimits(upload_limit=7)
     assert (
         ClusterSettings().slots_of(node.replica.table.members[tuned.id])
@@ -104,15 +104,15 @@ async def test_patch_changes_only_given_limits(site: FakeSite, node: SiteNode) -
         == 2
     )
     last = site.consensus.last
-    await node.members.set_limits("n", NodePatch(upload_limit=7))
-    await node.members.set_limits("n", NodePatch())
+    await node.node_actions.set_limits("n", NodePatch(upload_limit=7))
+    await node.node_actions.set_limits("n", NodePatch())
     assert site.consensus.last == last, "no change needs no log entry"
 
 
 async def test_simultaneous_changes_of_limits_are_all_kept(site: FakeSite, node: SiteNode) -> None:
-    other = site.nodes["n"].members
+    other = site.nodes["n"].node_actions
     patches = (
-        (node.members, NodePatch(slots=3)),
+        (node.node_actions, NodePatch(slots=3)),
         (other, NodePatch(download_limit=5)),
         (other, NodePatch(upload_limit=6)),
     )
@@ -127,9 +127,9 @@ async def test_witness_has_no_tasks_and_limits(site: FakeSite, node: SiteNode) -
         Register(Member(id="w" * 8, name="w", address="w", port=1, raft_address="w:2", slots=0, witness=True))
     )
     with pytest.raises(Conflict, match="witness"):
-        await node.members.drain("w", 0)
+        await node.node_actions.drain("w", 0)
     with pytest.raises(Conflict, match="witness"):
-        await node.members.set_limits("w", NodePatch(slots=3))
+        await node.node_actions.set_limits("w", NodePatch(slots=3))
 
 
 async def test_limits_survive_restart(site: FakeSite, node: SiteNode) -> None:
@@ -139,7 +139,7 @@ async def test_limits_survive_restart(site: FakeSite, node: SiteNode) -> None:
 
 
 async def test_unknown_node_in_body_is_invalid_input(node: SiteNode) -> None:
-    assert node.members.named("n").name == "n"
+    assert node.node_actions.named("n").name == "n"
     with pytest.raises(InvalidInput) as caught:
-        node.members.named("x")
+        node.node_actions.named("x")
     assert caught.value.field == "node"

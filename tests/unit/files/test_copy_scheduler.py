@@ -4,7 +4,9 @@ import asyncio
 import hashlib
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, Unavailable
@@ -31,7 +33,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     monkeypatch.setattr(copy_transfers, "VERIFIED_BYTES", 30)
     site = FakeSite()
     _, holder, _ = await site.up("mno")
-    holder.file_store.publish(A, {"d/f": CONTENT})
+    holder.publish(A, {"d/f": CONTENT})
     spec = TaskSpec(urls=("http://origin/f",), dir="d", copies=2)
     await site.commit(Submit(A, spec), Assign(A, 1, holder.me.id, ""), Complete(A, 1, RESULT))
     site.report_from("m", "n", "o")
@@ -40,7 +42,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
 
 async def copy_to_o(site: FakeSite) -> None:
     node = site.nodes["o"]
-    node.file_store.publish(B, {"d/f": CONTENT})
+    node.publish(B, {"d/f": CONTENT})
     await site.commit(
         Submit(B, copy_placement.copy_spec(node.task(A), node.me.id)),
         Assign(B, 1, node.me.id, ""),
@@ -72,8 +74,10 @@ async def test_transfer_uses_another_copy(site: FakeSite, tmp_path: Path, fault:
     await copy_to_o(site)
     if fault == "offline":
         site.peers.unreachable.add("n:8000")
+    elif fault == "deleted":
+        (site.nodes["n"].download_folder / "d/f").unlink()
     else:
-        site.nodes["n"].file_store.content = {"d/f": bytearray(200)} if fault == "changed" else {}
+        (site.nodes["n"].download_folder / "d/f").write_bytes(bytes(200))
     await receiver_at(site, tmp_path).run()
     assert (tmp_path / "data" / "f").read_bytes() == CONTENT
 
@@ -88,7 +92,7 @@ async def test_only_patient_transfer_waits_for_offline_node(site: FakeSite, tmp_
 
 
 async def test_checksum_reveals_damage_on_senders_disk(site: FakeSite, tmp_path: Path) -> None:
-    site.nodes["n"].file_store.content["d/f"][5] = 0
+    site.nodes["n"].publish(A, {"d/f": CONTENT[:5] + b"\0" + CONTENT[6:]})
     with pytest.raises(Conflict, match="wrong checksum"):
         await receiver_at(site, tmp_path).run(f"sha-1={hashlib.sha1(CONTENT).hexdigest()}")
     assert not (tmp_path / "data").exists()
@@ -96,7 +100,9 @@ async def test_checksum_reveals_damage_on_senders_disk(site: FakeSite, tmp_path:
 
 @pytest.mark.parametrize("name", ["../f", "a/../../f", "/f"])
 async def test_name_that_leads_out_is_refused(site: FakeSite, tmp_path: Path, name: str) -> None:
-    site.nodes["n"].file_store.publish(A, {name: CONTENT})
+    listing = await site.peers.fetch_files("n:8000", A)
+    listing.files[0] = msgspec.structs.replace(listing.files[0], name=name)
+    site.peers.fetch_files = AsyncMock(return_value=listing)  # type: ignore[method-assign]
     with pytest.raises(InvalidInput):
         await receiver_at(site, tmp_path).run()
 
@@ -111,48 +117,46 @@ async def test_copy_that_was_deleted_from_disk_is_replaced(site: FakeSite, monke
     monkeypatch.setattr(delivery_service, "AUDIT_INTERVAL_S", 0.01)
     await copy_to_o(site)
     node = site.nodes["n"]
-    node.file_store.content.clear()
-    async with background_tasks(
-        site.leader().copies.run(), delivery_service.CopyAudit(node.replica, node.file_store, node.folders).run()
-    ):
+    (node.download_folder / "d/f").unlink()
+    audit = delivery_service.CopyAudit(node.replica, node.adapters.published_files, node.storage)
+    async with background_tasks(site.leader().copy_scheduler.run(), audit.run()):
         await until(lambda: bool(node.replica.table.copies_of(A)))
-    assert [place.node.name for place in node.tasks.show(A).locations] == ["o"]
+    assert [place.node.name for place in node.task_actions.show(A).locations] == ["o"]
 
 
-@pytest.mark.parametrize(("content", "kept"), [({"d/f": bytearray(CONTENT)}, "o"), ({}, "n")])
-async def test_delivery_deletes_original_only_if_copy_is_on_disk(
-    site: FakeSite, content: dict[str, bytearray], kept: str
-) -> None:
+@pytest.mark.parametrize(("is_on_disk", "kept"), [(True, "o"), (False, "n")])
+async def test_delivery_deletes_original_only_if_copy_is_on_disk(site: FakeSite, is_on_disk: bool, kept: str) -> None:
     await copy_to_o(site)
-    site.nodes["o"].file_store.content = content
+    if not is_on_disk:
+        (site.nodes["o"].download_folder / "d/f").unlink()
     node = site.leader()
-    async with background_tasks(node.copies.run()):
-        await node.tasks.edit(A, TaskPatch(deliver_to="o", copies=None))
+    async with background_tasks(node.copy_scheduler.run()):
+        await node.task_actions.edit(A, TaskPatch(deliver_to="o", copies=None))
         await until(lambda: len(node.task(A).locations) == 1)
-    assert node.tasks.show(A).worker_name == kept
+    assert node.task_actions.show(A).worker_name == kept
 
 
 async def test_task_says_since_when_its_files_are_offline(site: FakeSite) -> None:
     site.clock.advance(3600)
     site.report_from("m", "o")
-    task = site.nodes["m"].tasks.show(A)
+    task = site.nodes["m"].task_actions.show(A)
     assert task.reason_code.startswith("file_error.offline_since")
     assert [(place.node.name, place.online) for place in task.locations] == [("n", False)]
 
 
 async def test_only_delivery_of_completed_task_can_change(site: FakeSite) -> None:
     node = site.nodes["m"]
-    assert (await node.tasks.edit(A, TaskPatch(copies="all"))).copies == "all"
+    assert (await node.task_actions.edit(A, TaskPatch(copies="all"))).copies == "all"
     with pytest.raises(InvalidTransition):
-        await node.tasks.edit(A, TaskPatch(dir="other"))
+        await node.task_actions.edit(A, TaskPatch(dir="other"))
 
 
 async def test_copy_keeps_its_target(site: FakeSite) -> None:
     node = site.nodes["m"]
-    copy = await node.tasks.copy(A, node.me)
-    assert (await node.tasks.edit(copy.id, TaskPatch(priority="high"))).copy_of == A
+    copy = await node.task_actions.copy(A, node.me)
+    assert (await node.task_actions.edit(copy.id, TaskPatch(priority="high"))).copy_of == A
     with pytest.raises(Conflict):
-        await node.tasks.edit(copy.id, TaskPatch(node="o"))
+        await node.task_actions.edit(copy.id, TaskPatch(node="o"))
 
 
 async def test_setting_applies_unless_task_has_its_own(site: FakeSite) -> None:

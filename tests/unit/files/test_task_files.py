@@ -26,7 +26,7 @@ async def site() -> FakeSite:
 
 
 async def complete(site: FakeSite, *paths: str) -> None:
-    site.nodes["n"].file_store.publish(A, dict.fromkeys(paths, b"content"))
+    site.nodes["n"].publish(A, dict.fromkeys(paths, b"content"))
     files = tuple(FileEntry(path, 7) for path in paths)
     await site.commit(Complete(A, 1, Result(total_bytes=7 * len(paths), file_count=len(paths), files=files)))
 
@@ -34,7 +34,7 @@ async def complete(site: FakeSite, *paths: str) -> None:
 async def test_any_node_lists_files_of_another(site: FakeSite) -> None:
     await complete(site, "f", "g")
     for node in site.nodes.values():
-        listed = await node.files.list_files(node.task(A), relayed=False)
+        listed = await node.task_files.list_files(node.task(A), relayed=False)
         assert (listed.node and listed.node.name, listed.online, listed.total_bytes) == ("n", True, 14)
         assert [(file.index, file.path, file.available) for file in listed.files] == [(1, "f", 7), (2, "g", 7)]
 
@@ -45,28 +45,28 @@ async def test_files_of_offline_node_name_it_and_when_it_was_seen(site: FakeSite
     site.report_from("m", "o")
     site.peers.unreachable.add("n:8000")
     node = site.nodes["m"]
-    listed = await node.files.list_files(node.task(A), relayed=False)
+    listed = await node.task_files.list_files(node.task(A), relayed=False)
     assert (listed.node and listed.node.name, listed.online) == ("n", False)
     assert listed.last_seen is not None
     assert [(file.path, file.length, file.available) for file in listed.files] == [("f", 7, 0)]
     with pytest.raises(Unavailable, match=r"on n, which is offline, last seen \d{4}-"):
-        node.files.nodes_to_ask(node.task(A), relayed=False)
+        node.task_files.nodes_to_ask(node.task(A), relayed=False)
 
 
 async def test_request_is_relayed_once(site: FakeSite) -> None:
     await complete(site, "f")
     node = site.nodes["m"]
-    assert node.files.nodes_to_ask(node.task(A), relayed=False) == [N]
+    assert node.task_files.nodes_to_ask(node.task(A), relayed=False) == [N]
     with pytest.raises(NotReady):
-        node.files.nodes_to_ask(node.task(A), relayed=True)
+        node.task_files.nodes_to_ask(node.task(A), relayed=True)
 
 
 async def test_waiting_task_has_no_files(site: FakeSite) -> None:
     await site.commit(Submit("b" * 16, SPEC))
     node = site.nodes["n"]
-    assert (await node.files.list_files(node.task("b" * 16), relayed=False)).files == []
+    assert (await node.task_files.list_files(node.task("b" * 16), relayed=False)).files == []
     with pytest.raises(NotFound, match="no files yet"):
-        node.files.nodes_to_ask(node.task("b" * 16), relayed=False)
+        node.task_files.nodes_to_ask(node.task("b" * 16), relayed=False)
 
 
 async def test_unknown_file_number(site: FakeSite) -> None:
@@ -74,19 +74,22 @@ async def test_unknown_file_number(site: FakeSite) -> None:
     node = site.nodes["n"]
     for index in (0, 2):
         with pytest.raises(NotFound, match="It has 1"):
-            await node.files.open(node.task(A), index)
+            await node.task_files.open(node.task(A), index)
     with pytest.raises(NotFound):
-        await node.files.archive(node.task(A), {1, 2})
+        await node.task_files.archive(node.task(A), {1, 2})
 
 
 async def test_changed_file_has_another_etag(site: FakeSite) -> None:
     await complete(site, "f")
     node = site.nodes["n"]
-    before = (await node.files.open(node.task(A), 1)).etag
-    node.file_store.content["f"] = bytearray(b"changed by its owner")
-    assert (await node.files.open(node.task(A), 1)).etag != before
+    before = await node.task_files.open(node.task(A), 1)
+    (node.download_folder / "f").write_bytes(b"changed by its owner")
+    after = await node.task_files.open(node.task(A), 1)
+    before.file.close()
+    after.file.close()
+    assert after.etag != before.etag
 
 
 async def test_archive_needs_completed_task(site: FakeSite) -> None:
     with pytest.raises(Conflict, match="not completed"):
-        await site.nodes["n"].files.archive(site.nodes["n"].task(A), ())
+        await site.nodes["n"].task_files.archive(site.nodes["n"].task(A), ())

@@ -6,10 +6,9 @@ import pytest
 from ariacluster.domain.errors import InvalidInput, NotReady
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign
-from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
-from tests.support.fake_cipher import FakeCipher
 from tests.support.fake_site import FakeSite, SiteNode, until, working
 
 URL = "http://ada:s3cret-link@origin/file.bin"
@@ -48,13 +47,13 @@ async def test_secrets_are_encrypted_in_table(site: FakeSite, node: SiteNode) ->
     node.consensus.propose = propose  # type: ignore[method-assign]
     task = await node.submit(CREATE, "key")
     assert (await node.submit(CREATE, "key")).id == task.id, "encryption is deterministic, so it is a repeat"
-    await node.tasks.edit(task.id, TaskPatch(headers=["Cookie: s3cret-cookie", "A: s3cret-cookie"], dir="x"))
-    await node.tasks.relink(task.id, RelinkRequest(url="http://bob:s3cret-link@origin/file.bin"))
+    await node.task_actions.edit(task.id, TaskPatch(headers=["Cookie: s3cret-cookie", "A: s3cret-cookie"], dir="x"))
+    await node.task_actions.relink(task.id, RelinkRequest(url="http://bob:s3cret-link@origin/file.bin"))
     for place in (b"".join(proposed), written(node), written(site.nodes["a"])):
         assert len(place) > 100 and not any(secret in place for secret in SECRETS)
-    shown = msgspec.json.encode(await node.tasks.edit(task.id, TaskPatch(priority="high")))
+    shown = msgspec.json.encode(await node.task_actions.edit(task.id, TaskPatch(priority="high")))
     assert not any(secret in shown for secret in SECRETS)
-    known = node.tasks.show(task.id)
+    known = node.task_actions.show(task.id)
     assert known.secrets == ["password of the link", "header Cookie", "header A", "http-passwd"]
     assert (known.url, known.options["http-passwd"]) == ("http://bob:***@origin/file.bin", "***")
 
@@ -70,27 +69,29 @@ async def test_aria2_and_origin_receive_decrypted_secrets(site: FakeSite, node: 
 
 
 async def test_secret_of_another_cluster_is_refused(site: FakeSite, node: SiteNode) -> None:
-    plain = node.secrets.decrypt(node.submissions._spec(CREATE))
-    strange = CredentialStore(FakeCipher(), lambda: b"another cluster's key")
+    plain = node.credentials.decrypt(node.submissions._spec(CREATE))
+    strange = CredentialStore(SivCipher(), lambda: b"another cluster's key")
     spec = strange.encrypt(plain)
     with pytest.raises(InvalidInput, match="encrypted for another cluster"):
-        node.secrets.decrypt(spec)
+        node.credentials.decrypt(spec)
     own = msgspec.structs.replace(spec, headers=(), options={}, urls=("http://origin/f",))
-    assert node.secrets.decrypt(own) is own
+    assert node.credentials.decrypt(own) is own
     with pytest.raises(NotReady):
-        CredentialStore(FakeCipher(), lambda: None).encrypt(plain)
+        CredentialStore(SivCipher(), lambda: None).encrypt(plain)
 
 
 async def test_table_is_encrypted_for_new_cluster(node: SiteNode) -> None:
     task = await node.submit(CREATE, None)
     plain = await node.submit(TaskCreate(url="http://origin/plain"), None)
     old, new = node._key() or b"", b"new key" * 4
-    there = node.secrets.reencrypt(take(node.replica.table), old, new)
+    there = node.credentials.reencrypt(take(node.replica.table), old, new)
     assert there.tasks[plain.id] is node.replica.table.tasks[plain.id]
-    spec = CredentialStore(FakeCipher(), lambda: new).decrypt(there.tasks[task.id].spec)
+    spec = CredentialStore(SivCipher(), lambda: new).decrypt(there.tasks[task.id].spec)
     assert spec.urls == (URL,) and spec.headers == ("Cookie: s3cret-cookie",)
-    assert there == node.secrets.reencrypt(take(node.replica.table), old, new), "so that all members import the same"
-    assert node.secrets.reencrypt(there, old, new).tasks == there.tasks, "undecryptable values are unchanged"
+    assert there == node.credentials.reencrypt(take(node.replica.table), old, new), (
+        "so that all members import the same"
+    )
+    assert node.credentials.reencrypt(there, old, new).tasks == there.tasks, "undecryptable values are unchanged"
 
 
 async def test_secrets_too_large_when_encrypted_are_refused(node: SiteNode) -> None:

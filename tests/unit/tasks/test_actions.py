@@ -72,33 +72,33 @@ async def test_repeated_key_returns_same_task_only(site: FakeSite, node: SiteNod
 async def test_actions_change_state(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC))
     for action, status in (("pause", "paused"), ("resume", "pending"), ("cancel", "canceled"), ("retry", "pending")):
-        assert (await node.tasks.run_action(action, A)).status == status
+        assert (await node.task_actions.run_action(action, A)).status == status
     with pytest.raises(InvalidTransition):
-        await node.tasks.run_action("resume", A)
+        await node.task_actions.run_action("resume", A)
     with pytest.raises(NotFound, match="pause, resume, retry, cancel"):
-        await node.tasks.run_action("explode", A)
+        await node.task_actions.run_action("explode", A)
     with pytest.raises(TaskNotFound):
-        await node.tasks.run_action("pause", C)
+        await node.task_actions.run_action("pause", C)
 
 
 async def test_removed_task_is_gone(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC))
-    assert A in await node.tasks.remove(A[:6])
+    assert A in await node.task_actions.remove(A[:6])
     with pytest.raises(TaskNotFound):
-        node.tasks.show(A)
+        node.task_actions.show(A)
     with pytest.raises(TaskNotFound):
-        await node.tasks.remove(A)
+        await node.task_actions.remove(A)
 
 
 async def test_unique_id_prefix_finds_task(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC), Submit(B, SPEC), Submit(C, SPEC))
-    assert node.tasks.show(C[:4].upper()).id == C
-    assert node.tasks.show(A).id == A
+    assert node.task_actions.show(C[:4].upper()).id == C
+    assert node.task_actions.show(A).id == A
     with pytest.raises(Conflict, match="2 task ids"):
-        node.tasks.show("aaaa")
+        node.task_actions.show("aaaa")
     for nothing in ("ccc", "dddd", "", C + "0"):
         with pytest.raises(TaskNotFound):
-            node.tasks.show(nothing)
+            node.task_actions.show(nothing)
 
 
 async def test_task_has_live_progress_and_node_name(site: FakeSite, node: SiteNode) -> None:
@@ -106,23 +106,23 @@ async def test_task_has_live_progress_and_node_name(site: FakeSite, node: SiteNo
     await site.commit(Submit(A, SPEC), Assign(A, 1, worker.id, "b: free"), Start(A, 1))
     progress = Progress(attempt=1, completed=25, total=100, speed=7, connections=3, active=True)
     node.node_status.update(StatusReport(node=worker.id, tasks={A: progress}))
-    task = node.tasks.show(A)
+    task = node.task_actions.show(A)
     assert (task.status, task.worker_id, task.worker_name) == ("downloading", worker.id, "b")
     assert (task.progress, task.completed_bytes, task.total_bytes) == (25.0, 25, 100)
     assert (task.download_speed, task.connections, task.reason) == (7, 3, "b: free")
     node.node_status.update(StatusReport(node=worker.id, tasks={A: Progress(attempt=0, completed=99, total=100)}))
-    assert node.tasks.show(A).progress == 0, "of an older attempt"
+    assert node.task_actions.show(A).progress == 0, "of an older attempt"
     await site.commit(Complete(A, 1, Result(total_bytes=9, file_count=1, files=(FileEntry("f", 9),))))
-    done = node.tasks.show(A)
+    done = node.task_actions.show(A)
     assert (done.status, done.progress, done.completed_bytes) == ("completed", 100.0, 9)
     assert [file.path for file in done.files] == ["f"]
 
 
 async def test_waiting_task_has_reason(site: FakeSite, node: SiteNode) -> None:
     await site.commit(Submit(A, SPEC))
-    assert node.tasks.show(A).reason == "No node can run this task: a is offline; b is offline."
+    assert node.task_actions.show(A).reason == "No node can run this task: a is offline; b is offline."
     node.node_status.update(StatusReport(node=site.nodes["b"].me.id, disk_free=ROOM, disk_total=ROOM))
-    assert node.tasks.show(A).reason == "Waiting for the scheduler."
+    assert node.task_actions.show(A).reason == "Waiting for the scheduler."
 
 
 # -- cluster status ---------------------------------------------------------------------------------------------
@@ -132,7 +132,7 @@ async def test_nodes_have_name_role_and_state(site: FakeSite, node: SiteNode) ->
     learner = Member(id="l" * 8, name="A first", address="l", port=8000, raft_address="l:8001")
     await site.commit(Register(learner))
     node.node_status.update(StatusReport(node="b" * 8, disk_free=5, aria2_version="1.37.0"))
-    known = {n.name: n for n in node.overviews.nodes()}
+    known = {n.name: n for n in node.overview.nodes()}
     assert list(known) == ["A first", "a", "b"]
     assert [(n.role, n.status) for n in known.values()] == [
         ("learner", "offline"),
@@ -148,37 +148,37 @@ async def test_node_without_free_slot_is_busy(site: FakeSite, node: SiteNode) ->
     await site.commit(*(c for i in (A, B, C) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""))))
     for name in "ab":
         node.node_status.update(StatusReport(node=name * 8, download_speed=3, upload_speed=1))
-    assert node.overviews.node("b").status == "busy"
-    assert node.overviews.node("b").used_slots == 3
-    status = node.overviews.status()
+    assert node.overview.node("b").status == "busy"
+    assert node.overview.node("b").used_slots == 3
+    status = node.overview.status()
     assert status.system_load == 50.0, "queued tasks do not count as load"
     assert (status.active_workers, status.total_tasks, status.tasks_by_status["queued"]) == (2, 3, 3)
     assert (status.download_speed, status.upload_speed) == (6, 2)
 
 
 async def test_node_is_found_by_id_or_unique_name(site: FakeSite, node: SiteNode) -> None:
-    assert node.overviews.node("b" * 8).name == "b"
-    assert node.overviews.node("b").id == "b" * 8
+    assert node.overview.node("b" * 8).name == "b"
+    assert node.overview.node("b").id == "b" * 8
     with pytest.raises(NotFound):
-        node.overviews.node("z")
+        node.overview.node("z")
     await site.commit(Register(Member(id="2" * 8, name="b", address="x", port=1, raft_address="x:2")))
     with pytest.raises(Conflict, match="2 nodes"):
-        node.overviews.node("b")
+        node.overview.node("b")
 
 
 async def test_status_names_cluster_and_leader(site: FakeSite, node: SiteNode) -> None:
-    cluster = node.overviews.status().cluster
+    cluster = node.overview.status().cluster
     assert (cluster.id, cluster.name, cluster.mode) == ("c" * 16, "default", "open")
     assert cluster.leader
     assert (cluster.leader.name, cluster.voters, cluster.members, cluster.has_quorum) == ("a", 2, 2, True)
     site.consensus.cut(node.me.id)
-    cut_off = node.overviews.status()
+    cut_off = node.overview.status()
     assert (cut_off.cluster.leader, cut_off.cluster.has_quorum) == (None, False)
     assert cut_off.node.name == node.me.name
 
 
 async def test_node_without_cluster_has_status(site: FakeSite) -> None:
-    status = SiteNode(site, "z", membership=None).overviews.status()
+    status = SiteNode(site, "z", membership=None).overview.status()
     assert (status.cluster.id, status.cluster.leader, status.cluster.term) == ("", None, 0)
     assert (status.total_tasks, status.system_load) == (0, 0.0)
 
@@ -203,14 +203,14 @@ async def test_task_moves_with_its_bytes(site: FakeSite, node: SiteNode) -> None
     a, b = site.nodes["a"].me, site.nodes["b"].me
     site.report_from("a", "b")
     await site.commit(Submit(A, SPEC), Assign(A, 1, a.id, "", connections=3), Start(A, 1))
-    moved = await node.tasks.move(A, b)
+    moved = await node.task_actions.move(A, b)
     assert (moved.status, moved.worker_name, moved.attempt, moved.data_node) == ("queued", "b", 2, "a")
     assert moved.reason == "b: moved by a user"
     assert node.task(A).connections == 3
     with pytest.raises(Conflict, match="already on b"):
-        await node.tasks.move(A, b)
+        await node.task_actions.move(A, b)
     with pytest.raises(TaskNotFound):
-        await node.tasks.move(C, b)
+        await node.task_actions.move(C, b)
 
 
 async def test_waiting_task_moves_within_origin_limits(site: FakeSite, node: SiteNode) -> None:
@@ -220,22 +220,22 @@ async def test_waiting_task_moves_within_origin_limits(site: FakeSite, node: Sit
     await site.commit(
         UpdateSettings(limits), *(Submit(i, SPEC) for i in (A, B, C)), Assign(A, 1, a.id, "", connections=3)
     )
-    assert (await node.tasks.move(B, b)).worker_name == "b"
+    assert (await node.task_actions.move(B, b)).worker_name == "b"
     assert node.task(B).connections == 2, "what was left of five"
     with pytest.raises(Conflict, match="limit of 5 connections"):
-        await node.tasks.move(C, b)
+        await node.task_actions.move(C, b)
     await site.commit(
         Fail(A, 1, FailureKind.THROTTLED, 22, "status=429", 0.5, retry_after=60_000), UpdateSettings(ClusterSettings())
     )
     with pytest.raises(Conflict, match="fewer requests"):
-        await node.tasks.move(C, b)
+        await node.task_actions.move(C, b)
 
 
 async def test_unreachable_bytes_do_not_block_move(site: FakeSite, node: SiteNode) -> None:
     a, b = site.nodes["a"].me, site.nodes["b"].me
     site.report_from("b")
     await site.commit(Submit(A, SPEC), Assign(A, 1, a.id, ""), Start(A, 1))
-    moved = await node.tasks.move(A, b)
+    moved = await node.task_actions.move(A, b)
     assert (moved.worker_name, moved.data_node) == ("b", None)
 
 
@@ -251,7 +251,7 @@ async def test_superseded_move_is_repeated(site: FakeSite, node: SiteNode, monke
         await change(command)  # type: ignore[arg-type]
 
     monkeypatch.setattr(node.replica, "change", overtaken)
-    assert (await node.tasks.move(A, b)).attempt == 2
+    assert (await node.task_actions.move(A, b)).attempt == 2
     assert node.task(A).node == b.id
 
 
@@ -269,7 +269,7 @@ async def test_too_large_task_is_not_moved(site: FakeSite, node: SiteNode, text:
     site.report_from("a", "b")
     await site.commit(Submit(A, SPEC), *text)  # type: ignore[arg-type]
     with pytest.raises(Conflict, match=words):
-        await node.tasks.move(A, site.nodes["b"].me)
+        await node.task_actions.move(A, site.nodes["b"].me)
     assert node.task(A).attempt == 0
 
 
@@ -279,68 +279,68 @@ async def test_task_moves_only_to_suitable_node(site: FakeSite, node: SiteNode) 
     specs = {A: TaskSpec(urls=(URL,), node="a"), B: TaskSpec(urls=(URL,), tags={"gpu": "yes"}), C: put_off}
     await site.commit(*(Submit(i, spec) for i, spec in specs.items()))
     with pytest.raises(Conflict, match="b is offline"):
-        await node.tasks.move(A, b)
+        await node.task_actions.move(A, b)
     site.report_from("b", problem="The folder is gone.")
     with pytest.raises(Conflict, match=r"b takes no tasks: The folder is gone. Choose another node"):
-        await node.tasks.move(A, b)
+        await node.task_actions.move(A, b)
     site.report_from("b")
     with pytest.raises(Conflict, match="pinned to a"):
-        await node.tasks.move(A, b)
+        await node.task_actions.move(A, b)
     with pytest.raises(Conflict, match="b lacks gpu=yes"):
-        await node.tasks.move(B, b)
+        await node.task_actions.move(B, b)
     with pytest.raises(Conflict, match="is scheduled for"):
-        await node.tasks.move(C, b)
+        await node.task_actions.move(C, b)
     await site.commit(Cancel(A))
     with pytest.raises(InvalidTransition):
-        await node.tasks.move(A, b)
+        await node.task_actions.move(A, b)
 
 
 async def test_relink_keeps_partial_file(site: FakeSite, node: SiteNode) -> None:
     a = site.nodes["a"].me
     await site.commit(Submit(A, SPEC), Submit(B, SPEC), Assign(A, 1, a.id, ""), Start(A, 1))
     await site.commit(Assign(B, 1, a.id, ""), Fail(B, 1, FailureKind.CONTENT, 28, "no", 0.5))
-    assert (node.tasks.show(B).status, node.tasks.show(B).needs_link) == ("failed", False)
+    assert (node.task_actions.show(B).status, node.task_actions.show(B).needs_link) == ("failed", False)
     await site.commit(Fail(A, 1, FailureKind.LINK, 22, "status=403", 0.5))
-    failed = node.tasks.show(A)
+    failed = node.task_actions.show(A)
     assert (failed.status, failed.needs_link, failed.data_node) == ("failed", True, "a")
     wanted = RelinkRequest(url="http://other/file.bin", headers=["Cookie: x=1"])
-    again = await node.tasks.relink(A[:5], wanted)
+    again = await node.task_actions.relink(A[:5], wanted)
     assert (again.status, again.needs_link, again.url, again.data_node) == ("pending", False, wanted.url, "a")
-    assert node.secrets.decrypt(node.task(A).spec).headers == ("Cookie: x=1",)
-    await node.tasks.relink(A, RelinkRequest(urls=["http://other/1", "http://other/2"]))
-    assert node.secrets.decrypt(node.task(A).spec).headers == ("Cookie: x=1",), "the server is the same"
+    assert node.credentials.decrypt(node.task(A).spec).headers == ("Cookie: x=1",)
+    await node.task_actions.relink(A, RelinkRequest(urls=["http://other/1", "http://other/2"]))
+    assert node.credentials.decrypt(node.task(A).spec).headers == ("Cookie: x=1",), "the server is the same"
     for wrong, field in ((RelinkRequest(), "url"), (RelinkRequest(url="gopher://x"), "url")):
         with pytest.raises(InvalidInput) as caught:
-            await node.tasks.relink(A, wrong)
+            await node.task_actions.relink(A, wrong)
         assert caught.value.field == field
     with pytest.raises(TaskNotFound):
-        await node.tasks.relink("d" * 16, wanted)
+        await node.task_actions.relink("d" * 16, wanted)
 
 
 async def test_size_from_origin_is_shown_first(site: FakeSite, node: SiteNode) -> None:
     worker = site.nodes["b"].me.id
     await site.commit(Submit(A, SPEC), SetFileInfo(A, 400))
-    assert (node.tasks.show(A).total_bytes, node.tasks.show(A).progress) == (400, 0.0)
+    assert (node.task_actions.show(A).total_bytes, node.task_actions.show(A).progress) == (400, 0.0)
     await site.commit(Assign(A, 1, worker, ""), Start(A, 1))
     node.node_status.update(StatusReport(node=worker, tasks={A: Progress(attempt=1, completed=100)}))
-    assert (node.tasks.show(A).total_bytes, node.tasks.show(A).progress) == (400, 25.0)
+    assert (node.task_actions.show(A).total_bytes, node.task_actions.show(A).progress) == (400, 25.0)
     node.node_status.update(StatusReport(node=worker, tasks={A: Progress(attempt=1, completed=500)}))
-    assert node.tasks.show(A).progress == 100.0
+    assert node.task_actions.show(A).progress == 100.0
     node.node_status.update(StatusReport(node=worker, tasks={A: Progress(attempt=1, completed=100, total=200)}))
-    assert node.tasks.show(A).total_bytes == 200
+    assert node.task_actions.show(A).total_bytes == 200
 
 
 async def test_throttled_task_names_server(site: FakeSite, node: SiteNode) -> None:
     site.report_from("a", "b")
     await site.commit(Submit(A, SPEC), Submit(B, SPEC), Assign(A, 1, "a" * 8, ""))
     await site.commit(Fail(A, 1, FailureKind.THROTTLED, 29, "busy", 0.5, retry_after=60_000))
-    assert node.tasks.show(A).failures[0].kind == "throttled"
-    assert node.tasks.show(B).reason == "origin:80 asked for fewer requests. All nodes wait for another 60 s."
-    assert node.overviews.status().problems == ["origin:80 asked for fewer requests. All nodes wait for another 60 s."]
+    assert node.task_actions.show(A).failures[0].kind == "throttled"
+    assert node.task_actions.show(B).reason == "origin:80 asked for fewer requests. All nodes wait for another 60 s."
+    assert node.overview.status().problems == ["origin:80 asked for fewer requests. All nodes wait for another 60 s."]
     site.clock.advance(60)
     site.report_from("a", "b")
-    assert node.tasks.show(B).reason == "Waiting for the scheduler."
-    assert node.overviews.status().problems == []
+    assert node.task_actions.show(B).reason == "Waiting for the scheduler."
+    assert node.overview.status().problems == []
 
 
 # -- drains, limits and problems --------------------------------------------------------------------------------
@@ -351,16 +351,16 @@ async def test_drained_node_shows_remaining_tasks(site: FakeSite, node: SiteNode
     site.report_from("a", "b")
     await site.commit(*(c for i in (A, B) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""), Start(i, 1))))
     await site.commit(Drain(b.id, site.clock.now() + 5_000))
-    known = node.overviews.node("b")
+    known = node.overview.node("b")
     assert (known.status, known.tasks_left) == ("draining", 2)
     assert known.drain_until is not None
     assert known.drain_until.timestamp() * 1000 == site.clock.now() + 5_000
-    await node.tasks.move(A, a)
-    assert (node.overviews.node("b").used_slots, node.overviews.node("b").tasks_left) == (1, 2), "its bytes are there"
+    await node.task_actions.move(A, a)
+    assert (node.overview.node("b").used_slots, node.overview.node("b").tasks_left) == (1, 2), "its bytes are there"
     await site.commit(Start(A, 2), Complete(B, 1, Result(total_bytes=1, file_count=1)))
-    known = node.overviews.node("b")
+    known = node.overview.node("b")
     assert (known.status, known.tasks_left) == ("draining", 0)
-    assert node.overviews.status().problems == [], "that it can be stopped now is no problem"
+    assert node.overview.status().problems == [], "that it can be stopped now is no problem"
 
 
 async def test_drained_node_counts_waiting_but_not_paused_tasks(site: FakeSite, node: SiteNode) -> None:
@@ -368,7 +368,7 @@ async def test_drained_node_counts_waiting_but_not_paused_tasks(site: FakeSite, 
     await site.commit(*(c for i in (A, B) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""), Start(i, 1))))
     await site.commit(Fail(A, 1, FailureKind.ORIGIN, 2, "slow", 0.5), Pause(B), Drain(b.id, 0))
     assert (node.task(A).data_node, node.task(B).data_node) == (b.id, b.id)
-    assert node.overviews.node("b").tasks_left == 1
+    assert node.overview.node("b").tasks_left == 1
 
 
 async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> None:
@@ -379,7 +379,7 @@ async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> No
         Assign(A, 1, b.id, ""),
     )
     node.node_status.update(StatusReport(node=b.id, disk_free=ROOM, peak_speed=7))
-    known = node.overviews.node("b")
+    known = node.overview.node("b")
     assert (known.total_slots, known.status) == (1, "busy")
     assert (known.download_limit, known.upload_limit, known.peak_speed, known.drain_until) == (5, 6, 7, None)
 
@@ -387,16 +387,16 @@ async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> No
 async def test_problem_of_online_node_is_listed(site: FakeSite, node: SiteNode) -> None:
     site.report_from("a")
     site.report_from("b", problem="The disk is full.")
-    assert node.overviews.status().problems == ["b takes no tasks: The disk is full."]
+    assert node.overview.status().problems == ["b takes no tasks: The disk is full."]
     site.clock.advance(6)
-    assert node.overviews.status().problems == [], "its current status is unknown"
+    assert node.overview.status().problems == [], "its current status is unknown"
 
 
 async def test_low_disk_space_is_listed(site: FakeSite, node: SiteNode) -> None:
     site.report_from("a")
     node.node_status.update(StatusReport(node="b" * 8, disk_free=10**6, disk_total=ROOM))
-    assert node.overviews.status().problems == [
+    assert node.overview.status().problems == [
         "b takes no tasks: only 1.00 MB of disk space is free (minimum 1.00 GB)."
     ]
     site.report_from("b")
-    assert node.overviews.status().problems == []
+    assert node.overview.status().problems == []

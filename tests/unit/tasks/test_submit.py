@@ -60,7 +60,7 @@ async def test_failed_and_canceled_tasks_are_not_duplicates(site: FakeSite, node
     await site.commit(Assign(third, 1, me, ""), Complete(third, 1, Result(total_bytes=1, file_count=1)))
     with pytest.raises(Duplicate, match="completed"):
         await node.submissions.submit(TaskCreate(url=URL), None)
-    await node.tasks.remove(third)
+    await node.task_actions.remove(third)
     await node.submissions.submit(TaskCreate(url=URL), None)
 
 
@@ -83,7 +83,7 @@ async def test_task_can_be_submitted_paused(node: SiteNode) -> None:
     later = datetime.fromtimestamp(node.replica._clock.now() / 1000 + 90, UTC)
     task_id = await node.submissions.submit(TaskCreate(url=URL, paused=True, not_before=later), None)
     assert (row(node, task_id).state, row(node, task_id).not_before) == (TaskState.PAUSED, 0)
-    resumed = await node.tasks.run_action("resume", task_id)
+    resumed = await node.task_actions.run_action("resume", task_id)
     assert (resumed.status, resumed.not_before) == ("pending", later)
 
 
@@ -165,7 +165,7 @@ async def test_list_is_imported_line_by_line(node: SiteNode) -> None:
     assert [item.line for item in known.results] == [2, 3, 6, 9, 11]
     one, two, three, four, again = known.results
     assert row(node, one.id).spec.options == {"split": "2"}
-    spec = node.secrets.decrypt(row(node, two.id).spec)
+    spec = node.credentials.decrypt(row(node, two.id).spec)
     assert (spec.urls, spec.out, spec.dir) == (("http://origin/2.iso", "http://mirror/2.iso"), "two.iso", "films")
     assert spec.headers == ("A: b", "X-One: 1")
     assert three.problem and "Line 7" in three.problem.detail
@@ -209,7 +209,7 @@ async def test_edit_changes_given_fields_and_null_resets(node: SiteNode) -> None
     patch = TaskPatch(
         out=None, options={"split": None, "max-tries": 2}, tags={"disk": "ssd"}, max_attempts=None, priority="high"
     )
-    known = await node.tasks.edit(task_id[:8], patch)
+    known = await node.task_actions.edit(task_id[:8], patch)
     assert (known.out, known.options, known.tags) == (
         None,
         {"timeout": "5", "max-tries": "2"},
@@ -220,7 +220,7 @@ async def test_edit_changes_given_fields_and_null_resets(node: SiteNode) -> None
     last = node.replica.table.history.entries[-1]
     assert (last.kind, last.detail) == (Kind.TASK_EDITED, "out, options, priority, tags, max_attempts")
     entries = len(node.replica.table.history.entries)
-    assert await node.tasks.edit(task_id, patch) == known
+    assert await node.task_actions.edit(task_id, patch) == known
     assert len(node.replica.table.history.entries) == entries, "no change"
 
 
@@ -244,7 +244,7 @@ async def test_edit_restarts_download_only_if_needed(
     task_id = await node.submissions.submit(TaskCreate(url=URL), None)
     first = site.nodes["a"].me.id
     await site.commit(Assign(task_id, 1, first, "why"), Start(task_id, 1, 700))
-    known = await node.tasks.edit(task_id, patch)
+    known = await node.task_actions.edit(task_id, patch)
     task = row(node, task_id)
     assert task.state is (TaskState.PENDING if anew else TaskState.DOWNLOADING)
     assert (task.data_node, task.attempt, task.size) == (first, 1, 700)
@@ -256,7 +256,7 @@ async def test_edit_restarts_download_only_if_needed(
 async def test_new_file_name_keeps_partial_file(site: FakeSite, node: SiteNode) -> None:
     task_id = await node.submissions.submit(TaskCreate(url=URL), None)
     await site.commit(Assign(task_id, 1, node.me.id, "why"), Start(task_id, 1, 700))
-    await node.tasks.edit(task_id, TaskPatch(out="b.bin"))
+    await node.task_actions.edit(task_id, TaskPatch(out="b.bin"))
     assert (row(node, task_id).state, row(node, task_id).data_node) == (TaskState.DOWNLOADING, node.me.id)
 
 
@@ -264,9 +264,9 @@ async def test_new_file_name_keeps_partial_file(site: FakeSite, node: SiteNode) 
 async def test_new_selection_resets_size(site: FakeSite, node: SiteNode, link: str, size: int) -> None:
     task_id = await node.submissions.submit(TaskCreate(url=link, options={"select-file": "1-9"}), None)
     await site.commit(Assign(task_id, 1, node.me.id, "why"), Start(task_id, 1, 700))
-    await node.tasks.edit(task_id, TaskPatch(options={"select-file": "1-9", "split": 2}))
+    await node.task_actions.edit(task_id, TaskPatch(options={"select-file": "1-9", "split": 2}))
     assert row(node, task_id).size == 700
-    await node.tasks.edit(task_id, TaskPatch(options={"select-file": "1"}))
+    await node.task_actions.edit(task_id, TaskPatch(options={"select-file": "1"}))
     assert row(node, task_id).size == size
 
 
@@ -274,7 +274,7 @@ async def test_ended_task_cannot_be_edited(site: FakeSite, node: SiteNode) -> No
     task_id = await node.submissions.submit(TaskCreate(url=URL), None)
     await site.commit(Cancel(task_id))
     with pytest.raises(InvalidTransition, match="canceled"):
-        await node.tasks.edit(task_id, TaskPatch(dir="x"))
+        await node.task_actions.edit(task_id, TaskPatch(dir="x"))
     with pytest.raises(TaskNotFound):
         await node.submissions.edit("0" * 16, TaskPatch(dir="x"))
 
@@ -292,7 +292,7 @@ async def test_ended_task_cannot_be_edited(site: FakeSite, node: SiteNode) -> No
 async def test_edit_is_validated_like_submission(node: SiteNode, patch: TaskPatch, field: str) -> None:
     task_id = await node.submissions.submit(TaskCreate(url=URL), None)
     with pytest.raises(InvalidInput) as caught:
-        await node.tasks.edit(task_id, patch)
+        await node.task_actions.edit(task_id, patch)
     assert caught.value.field == field
 
 

@@ -42,6 +42,11 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
+def stored(node: SiteNode) -> list[str]:
+    """Return the digests of the documents on the node's disk."""
+    return [path.name for path in node.settings.data_folder.glob("documents/" + "?" * 64)]
+
+
 @pytest.fixture
 async def site() -> FakeSite:
     site = FakeSite()
@@ -58,7 +63,7 @@ async def test_torrent_is_identified_by_content(site: FakeSite, node: SiteNode) 
     task = await node.submit(upload(dir="films"), "key")
     assert (task.name, task.document, task.info_hash, task.total_bytes) == ("film.iso", "torrent", HASH, 7)
     assert task.url == f"magnet:?xt=urn:btih:{HASH}&dn=film.iso"
-    assert sum(digest(TORRENT) in n.store.kept for n in site.nodes.values()) >= 2, "a majority has it"
+    assert sum(digest(TORRENT) in stored(n) for n in site.nodes.values()) >= 2, "a majority has it"
     assert (await node.submit(upload(dir="films"), "key")).id == task.id
     with pytest.raises(Duplicate) as caught:
         await node.submit(TaskCreate(url=f"magnet:?xt=urn:btih:{HASH.upper()}"), None)
@@ -68,7 +73,7 @@ async def test_torrent_is_identified_by_content(site: FakeSite, node: SiteNode) 
 async def test_gzipped_torrent_is_unpacked(site: FakeSite, node: SiteNode) -> None:
     task = await node.submit(upload(gzip.compress(TORRENT)), None)
     assert (task.name, task.info_hash) == ("film.iso", HASH)
-    assert digest(TORRENT) in node.store.kept
+    assert digest(TORRENT) in stored(node)
     with pytest.raises(PayloadTooLarge):
         await node.submit(upload(gzip.compress(bytes(MAX_DOCUMENT + 1))), None)
     with pytest.raises(InvalidInput, match="damaged"):
@@ -81,11 +86,11 @@ async def test_metalink_is_one_task(node: SiteNode) -> None:
     assert (task.name, task.document, task.total_bytes) == ("a.iso and 1 more", "metalink", 11)
     with pytest.raises(Duplicate):
         await node.submit(create, None)
-    edited = await node.tasks.edit(task.id, TaskPatch(dir="x", priority="high"))
+    edited = await node.task_actions.edit(task.id, TaskPatch(dir="x", priority="high"))
     assert (edited.document, edited.dir, edited.name) == ("metalink", "x", task.name)
     with pytest.raises(InvalidInput):
-        await node.tasks.edit(task.id, TaskPatch(out="x"))
-    relinked = await node.tasks.relink(task.id, RelinkRequest(url="http://o/a"))
+        await node.task_actions.edit(task.id, TaskPatch(out="x"))
+    relinked = await node.task_actions.relink(task.id, RelinkRequest(url="http://o/a"))
     assert (relinked.document, relinked.name) == (None, "a")
 
 
@@ -96,7 +101,7 @@ async def test_size_counts_selected_files(site: FakeSite, node: SiteNode) -> Non
 
     async def counted(wanted: str | None, **fields: object) -> int:
         patch = TaskPatch(options={"select-file": wanted}, **fields)  # type: ignore[arg-type]
-        return (await node.tasks.edit(task.id, patch)).total_bytes
+        return (await node.task_actions.edit(task.id, patch)).total_bytes
 
     await site.commit(Assign(task.id, 1, me, "why"), Start(task.id, 1, 16384))
     assert await counted("3,1", dir="x") == 16384, "the same files, so aria2's size still applies"
@@ -115,15 +120,14 @@ async def test_size_counts_selected_files(site: FakeSite, node: SiteNode) -> Non
 async def test_selection_cannot_change_without_document(site: FakeSite, node: SiteNode) -> None:
     task = await node.submit(upload(SET), None)
     patch = TaskPatch(options={"select-file": "1"})
-    kept = {n: dict(n.store.kept) for n in site.nodes.values()}
     for n in site.nodes.values():
-        n.store.kept.clear()
+        await n.document_folder.remove(digest(SET))
     with pytest.raises(Unavailable, match="Try again soon"):
-        await node.tasks.edit(task.id, patch)
+        await node.task_actions.edit(task.id, patch)
     assert node.replica.table.tasks[task.id].spec.options == {}
-    assert (await node.tasks.edit(task.id, TaskPatch(priority="high"))).total_bytes == 321
-    site.nodes["a"].store.kept.update(kept[site.nodes["a"]])
-    assert (await node.tasks.edit(task.id, patch)).total_bytes == 1
+    assert (await node.task_actions.edit(task.id, TaskPatch(priority="high"))).total_bytes == 321
+    await site.nodes["a"].document_folder.put(digest(SET), SET)
+    assert (await node.task_actions.edit(task.id, patch)).total_bytes == 1
 
 
 @pytest.mark.parametrize(("known", "size"), [(5, 11), (16384, 16384)])
@@ -166,7 +170,7 @@ async def test_invalid_document_is_refused_before_storing(
     with pytest.raises(InvalidInput) as caught:
         await node.submit(create, None)
     assert caught.value.field == field
-    assert not any(n.store.kept for n in site.nodes.values())
+    assert not any(stored(n) for n in site.nodes.values())
 
 
 async def test_too_large_document_is_refused_before_unpacking(node: SiteNode) -> None:
@@ -188,25 +192,26 @@ async def test_missing_document_is_fetched_and_unused_one_deleted(
     site: FakeSite, node: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(room, "CHECK_INTERVAL_S", 0.01)
-    site.nodes["a"].store.full = True
-    task = await node.submit(upload(), None)
     other = site.nodes["a"]
-    assert other.store.kept == {}
+    blocker = other.settings.data_folder / "documents"
+    blocker.touch()  # a file in place of the folder makes every write fail
+    task = await node.submit(upload(), None)
+    assert stored(other) == []
     async with background_tasks(*(n.documents.run() for n in site.nodes.values())):
-        other.store.full = False
-        await until(lambda: digest(TORRENT) in other.store.kept)
+        blocker.unlink()
+        await until(lambda: digest(TORRENT) in stored(other))
         await site.commit(Remove(task.id))
         site.clock.advance(room.KEEP_UNUSED_S - 1)
         await until(lambda: all(digest(TORRENT) in n.documents._unneeded_since for n in site.nodes.values()))
-        assert all(n.store.kept for n in site.nodes.values())
+        assert all(stored(n) for n in site.nodes.values())
         site.clock.advance(room.KEEP_UNUSED_S + 1)
-        await until(lambda: not any(n.store.kept for n in site.nodes.values()))
+        await until(lambda: not any(stored(n) for n in site.nodes.values()))
 
 
 async def test_aria2_gets_document(site: FakeSite, node: SiteNode) -> None:
     task = await node.submit(upload(), None)
     await site.commit(Assign(task.id, 1, node.me.id, "why"))
-    node.store.kept.clear()
+    await node.document_folder.remove(digest(TORRENT))
     node.documents._local = None
     site.peers.unreachable = {"a:8000", "c:8000"}
     async with working(node):

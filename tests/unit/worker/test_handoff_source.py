@@ -17,7 +17,7 @@ class Stage:
     def __init__(self, source: SiteNode, target: SiteNode) -> None:
         self.source, self.target = source, target
         self.busy: set[str] = set()
-        self.handoff = HandoffSource(source.replica, source.folders, lambda task_id: task_id in self.busy)
+        self.handoff = HandoffSource(source.replica, source.storage, lambda task_id: task_id in self.busy)
 
     async def refuses(self, error: type[AriaClusterError], attempt: int = 2) -> None:
         for ask in (self.handoff.describe_partial(A, attempt), self.handoff.read(A, attempt, "f", 0, 5)):
@@ -29,9 +29,9 @@ class Stage:
 async def begun(site: FakeSite) -> Stage:
     source, target = await site.up("ab")
     await site.commit(Submit(A, SPEC), Assign(A, 1, source.me.id, ""), Start(A, 1))
-    await source.folders.open(A, discard_existing=True)
-    source.folders.put(A, "f", b"12345")
-    source.folders.put(A, "f.aria2", b"abc")
+    await source.storage.open(A, discard_existing=True)
+    source.storage.put(A, "f", b"12345")
+    source.storage.put(A, "f.aria2", b"abc")
     return Stage(source, target)
 
 
@@ -90,28 +90,28 @@ async def test_paused_or_removed_task_is_not_handed_off(site: FakeSite) -> None:
 
 async def test_superseded_attempt_is_refused_during_read(site: FakeSite) -> None:
     stage = await moved(site)
-    read = stage.source.folders.read
+    read = stage.source.storage.read
 
     async def overtaken(task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
         data = await read(task_id, file, offset, length)
         stage.busy.add(task_id)
         return data
 
-    stage.source.folders.read = overtaken  # type: ignore[method-assign]
+    stage.source.storage.read = overtaken  # type: ignore[method-assign]
     with pytest.raises(NotReady):
         await stage.handoff.read(A, 2, "f", 0, 5)
 
 
 async def test_useless_partial_is_not_offered(site: FakeSite) -> None:
     stage = await moved(site)
-    del stage.source.folders.staging[A]["f.aria2"]
+    del stage.source.storage.staging[A]["f.aria2"]
     await stage.refuses(NotFound)
 
 
 async def test_file_name_that_is_not_utf8_is_not_offered(site: FakeSite) -> None:
     stage = await moved(site)
-    stage.source.folders.put(A, "\udcff", b"1")
-    stage.source.folders.put(A, "\udcff.aria2", b"1")
+    stage.source.storage.put(A, "\udcff", b"1")
+    stage.source.storage.put(A, "\udcff.aria2", b"1")
     await stage.refuses(NotFound)
 
 

@@ -41,8 +41,8 @@ async def begun(site: FakeSite, source: SiteNode, task_id: str = A, data: bytes 
     """Run the task on `source` with some data downloaded."""
     await site.commit(Submit(task_id, SPEC), Assign(task_id, 1, source.me.id, ""))
     await until(lambda: source.row(task_id)() == "downloading")
-    source.folders.put(task_id, "f", data)
-    source.folders.put(task_id, "f.aria2", CONTROL)
+    source.storage.put(task_id, "f", data)
+    source.storage.put(task_id, "f.aria2", CONTROL)
     source.downloader.progress(task_id, len(data), 2 * len(data))
 
 
@@ -58,7 +58,7 @@ async def half_way(
     monkeypatch.setattr(room, "FIRST_BLOCK", 2)
     monkeypatch.setattr(room, "MIN_BLOCK", 2)
     monkeypatch.setattr(room, "MAX_BLOCK_SIZE", 2)
-    write = target.folders.write
+    write = target.storage.write
 
     async def writing(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
         await write(task_id, file, offset, data)
@@ -66,10 +66,10 @@ async def half_way(
 
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 10)
-        target.folders.write = writing  # type: ignore[method-assign]
+        target.storage.write = writing  # type: ignore[method-assign]
         await site.commit(hand(A, target))
         await until(lambda: A in target.worker.progress() and target.worker.progress()[A].completed > 0)
-        target.folders.write = write  # type: ignore[method-assign]
+        target.storage.write = write  # type: ignore[method-assign]
         yield
 
 
@@ -80,9 +80,9 @@ async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: 
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
         assert target.task(A).data_node == target.me.id
-        assert target.folders.staging[A] == {"f": b"12345", "f.aria2": CONTROL}
+        assert target.storage.staging[A] == {"f": b"12345", "f.aria2": CONTROL}
         assert A in target.downloader.jobs
-        await until(lambda: A not in source.folders.staging)
+        await until(lambda: A not in source.storage.staging)
         assert source.downloader.jobs == {}
         target.downloader.complete(A, 10)
     assert target.task(A).attempt == 2
@@ -100,7 +100,7 @@ async def test_large_files_arrive_in_concurrent_blocks(
         await begun(site, source, data=data)
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A]["f"] == data
+    assert target.storage.staging[A]["f"] == data
     assert max(length for *_, length in peers.blocks) == 4000, "a fast connection gets larger blocks"
     assert peers.max_concurrent_blocks == room.BLOCKS_IN_FLIGHT
     assert sum(length for *_, length in peers.blocks) == len(data) + len(CONTROL)
@@ -117,7 +117,7 @@ async def test_source_that_still_writes_is_retried(site: FakeSite, peers: FakePe
         assert peers.blocks == []
         async with working(source):
             await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A]["f"] == b"12345"
+    assert target.storage.staging[A]["f"] == b"12345"
 
 
 async def test_source_that_never_releases_is_abandoned(
@@ -130,17 +130,17 @@ async def test_source_that_never_releases_is_abandoned(
             await begun(site, source)
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A] == {}, "it restarts from zero"
+    assert target.storage.staging[A] == {}, "it restarts from zero"
 
 
 async def test_source_without_data_is_abandoned_at_once(site: FakeSite, peers: FakePeerClient) -> None:
     source, target, _ = await site.up("abc")
     async with working(source, target):
         await begun(site, source)
-        source.folders.staging[A].clear()
+        source.storage.staging[A].clear()
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A] == {}
+    assert target.storage.staging[A] == {}
     assert target.task(A).data_node == target.me.id
 
 
@@ -155,7 +155,7 @@ async def test_source_outside_cluster_is_abandoned_at_once(site: FakeSite, peers
         assert target.row(A)() == "queued"
         assert await leader.replica.propose([Unregister(source.me.id)]) == [None]
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A] == {}
+    assert target.storage.staging[A] == {}
 
 
 async def test_task_survives_lost_source(
@@ -165,7 +165,7 @@ async def test_task_survives_lost_source(
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
         await until(lambda: target.row(A)() == "downloading")
-        assert target.folders.staging[A] == {}
+        assert target.storage.staging[A] == {}
 
 
 async def test_transfer_continues_when_source_returns(
@@ -179,7 +179,7 @@ async def test_transfer_continues_when_source_returns(
         assert shown.speed > 0
         peers.unreachable.clear()
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A]["f"] == b"0123456789" * 10
+    assert target.storage.staging[A]["f"] == b"0123456789" * 10
     assert len(peers.blocks) == len(set(peers.blocks)), "nothing came twice"
 
 
@@ -198,7 +198,7 @@ async def test_damaged_blocks_are_requested_again(site: FakeSite, peers: FakePee
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
     assert bad < 0
-    assert target.folders.staging[A]["f"] == b"12345"
+    assert target.storage.staging[A]["f"] == b"12345"
 
 
 async def test_ended_attempt_stops_transfer(
@@ -207,11 +207,11 @@ async def test_ended_attempt_stops_transfer(
     source, target, third = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch), working(third):
         await site.commit(hand(A, third, 3))
-        await until(lambda: A not in target.folders.staging and A not in target.worker.progress())
+        await until(lambda: A not in target.storage.staging and A not in target.worker.progress())
         peers.unreachable.clear()
         await until(lambda: target.row(A)() == "downloading")
     assert target.task(A).node == third.me.id
-    assert third.folders.staging[A]["f"] == b"0123456789" * 10
+    assert third.storage.staging[A]["f"] == b"0123456789" * 10
     assert target.downloader.added == []
 
 
@@ -221,7 +221,7 @@ async def test_canceled_task_leaves_no_files(
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
         await site.commit(Cancel(A))
-        await until(lambda: not target.folders.staging and not source.folders.staging)
+        await until(lambda: not target.storage.staging and not source.storage.staging)
         await until(lambda: target.worker.progress() == {})
 
 
@@ -232,7 +232,7 @@ async def test_new_attempt_without_data_starts_over(
     async with half_way(site, peers, source, target, monkeypatch):
         await site.commit(Release(A, 2, "lost"), Assign(A, 3, target.me.id, ""))
         await until(lambda: target.row(A)() == "downloading")
-        assert target.folders.staging[A] == {}
+        assert target.storage.staging[A] == {}
         assert target.task(A).attempt == 3
 
 
@@ -246,43 +246,43 @@ async def test_restarted_worker_restarts_transfer(
     target.renewed_worker()
     async with working(source, target):
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A]["f"] == b"0123456789" * 10
+    assert target.storage.staging[A]["f"] == b"0123456789" * 10
 
 
 async def test_disk_error_abandons_transfer(site: FakeSite, peers: FakePeerClient) -> None:
     source, target, _ = await site.up("abc")
-    write = target.folders.write
+    write = target.storage.write
 
     async def refuse(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
         raise Unavailable("The disk is full.")
 
     async with working(source, target):
         await begun(site, source)
-        target.folders.write = refuse  # type: ignore[method-assign]
+        target.storage.write = refuse  # type: ignore[method-assign]
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
-    target.folders.write = write  # type: ignore[method-assign]
-    assert target.folders.staging[A] == {}
+    target.storage.write = write  # type: ignore[method-assign]
+    assert target.storage.staging[A] == {}
 
 
 async def test_transfer_ends_after_partial_is_deleted(site: FakeSite, peers: FakePeerClient) -> None:
     source, target, _ = await site.up("abc")
-    open_folder, tried = target.folders.open, 0
+    open_folder, tried = target.storage.open, 0
 
     async def counted(task_id: str, *, discard_existing: bool) -> Path:
         nonlocal tried
         tried += discard_existing
         return await open_folder(task_id, discard_existing=discard_existing)
 
-    target.folders.open = counted  # type: ignore[method-assign]
+    target.storage.open = counted  # type: ignore[method-assign]
     async with working(source, target):
         await begun(site, source)
-        target.folders.refusal = "The disk is full."
+        target.storage.refusal = "The disk is full."
         await site.commit(hand(A, target))
         await until(lambda: tried >= 3)
         assert not target.worker.progress()[A].completed
         assert target.task(A).data_node == source.me.id
-        target.folders.refusal = ""
+        target.storage.refusal = ""
         await until(lambda: target.row(A)() == "downloading")
 
 
@@ -305,7 +305,7 @@ async def test_slow_network_does_not_abandon_transfer(
         await begun(site, source, data=b"0123456789" * 20)
         await site.commit(hand(A, target))
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A]["f"] == b"0123456789" * 20
+    assert target.storage.staging[A]["f"] == b"0123456789" * 20
 
 
 async def test_two_transfers_run_and_others_wait(
@@ -337,14 +337,14 @@ async def test_two_transfers_run_and_others_wait(
 @pytest.mark.parametrize("is_lost", [False, True])
 async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, is_lost: bool) -> None:
     _, target, source = await site.up("abc")
-    describe, asked, listed = source.folders.describe_partial, asyncio.Event(), asyncio.Event()
+    describe, asked, listed = source.storage.describe_partial, asyncio.Event(), asyncio.Event()
 
     async def describe_slowly(task_id: str) -> Partial | None:
         asked.set()
         await listed.wait()
         return await describe(task_id)
 
-    source.folders.describe_partial = describe_slowly  # type: ignore[method-assign]
+    source.storage.describe_partial = describe_slowly  # type: ignore[method-assign]
     async with working(source, target):
         await begun(site, source)
         await site.commit(hand(A, target))
@@ -354,4 +354,4 @@ async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, 
         else:
             listed.set()
         await until(lambda: target.row(A)() == "downloading")
-    assert target.folders.staging[A].get("f") == (None if is_lost else b"12345")
+    assert target.storage.staging[A].get("f") == (None if is_lost else b"12345")

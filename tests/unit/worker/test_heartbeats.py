@@ -35,7 +35,7 @@ def site() -> FakeSite:
 
 @contextlib.asynccontextmanager
 async def reporting(*nodes: SiteNode) -> AsyncIterator[None]:
-    async with background_tasks(*(node.reports.run() for node in nodes)):
+    async with background_tasks(*(node.heartbeats.run() for node in nodes)):
         yield
 
 
@@ -148,10 +148,10 @@ async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.Mon
         site.clock.advance(1)
         site.consensus.lead(new.me.id)
         await until(lambda: new.node_status.view(node.me.id).online and new.node_status.view(old.me.id).online)
-        assert not old.reports._follower_streams, "streams end with the lead"
-        assert len(new.reports._follower_streams) == 2
+        assert not old.heartbeats._follower_streams, "streams end with the lead"
+        assert len(new.heartbeats._follower_streams) == 2
         site.consensus.depose()
-        await until(lambda: not new.reports._follower_streams)
+        await until(lambda: not new.heartbeats._follower_streams)
         site.peers.calls.clear()
         await turns()
     assert site.peers.calls == []
@@ -175,14 +175,14 @@ async def test_reelected_leader_receives_reports(site: FakeSite) -> None:
         site.consensus.depose()
         site.consensus.lead(leader.me.id)
         await until(lambda: leader.node_status.view(node.me.id).online)
-        await until(lambda: {line.term for line in leader.reports._follower_streams} == {site.consensus.term})
+        await until(lambda: {line.term for line in leader.heartbeats._follower_streams} == {site.consensus.term})
 
 
 async def test_only_leader_receives_reports(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with pytest.raises(NoLeader), node.reports.listen():
+    with pytest.raises(NoLeader), node.heartbeats.listen():
         pass
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id), watching=True))
         assert (await soon(line.next())).nodes == ()
         site.consensus.leaseless.add(leader.me.id)
@@ -193,7 +193,7 @@ async def test_only_leader_receives_reports(site: FakeSite) -> None:
 async def test_silent_stream_ends_with_leadership(site: FakeSite) -> None:
     leader, _ = await site.up("ab")
     async with reporting(leader):
-        with leader.reports.listen() as line:
+        with leader.heartbeats.listen() as line:
             waiting = asyncio.ensure_future(line.next())
             await turns()
             assert not waiting.done()
@@ -204,7 +204,7 @@ async def test_silent_stream_ends_with_leadership(site: FakeSite) -> None:
 
 async def test_streams_end_with_node(site: FakeSite) -> None:
     [leader] = await site.up("a")
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         async with reporting(leader):
             await until(lambda: leader.node_status.view(leader.me.id).online)
         with pytest.raises(NoLeader):
@@ -214,7 +214,7 @@ async def test_streams_end_with_node(site: FakeSite) -> None:
 async def test_slow_reader_gets_latest_overview(site: FakeSite) -> None:
     leader, node, third = await site.up("abc")
     own = StatusReport(node=node.me.id)
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         for number in range(5):
             leader.node_status.update(StatusReport(node=third.me.id, cpu=float(number)))
             line.receive(ReportFrame(own, watching=True))
@@ -239,7 +239,7 @@ async def test_node_asks_again_only_after_answer(site: FakeSite, monkeypatch: py
 
 async def test_unwatched_node_receives_no_overview(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id)))
         waiting = asyncio.ensure_future(line.next())
         await turns()
@@ -249,7 +249,7 @@ async def test_unwatched_node_receives_no_overview(site: FakeSite) -> None:
 
 async def test_report_before_leaders_first_round_counts(site: FakeSite) -> None:
     leader, node = await site.up("ab")
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         line.receive(ReportFrame(StatusReport(node=node.me.id)))
         site.clock.advance(1)
         leader.node_status.set_leading(leader.replica.is_active_leader)
@@ -259,13 +259,13 @@ async def test_report_before_leaders_first_round_counts(site: FakeSite) -> None:
 async def test_disconnected_node_is_offline_until_it_reconnects(site: FakeSite) -> None:
     leader, node = await site.up("ab")
     with contextlib.ExitStack() as later:
-        with leader.reports.listen() as line:
+        with leader.heartbeats.listen() as line:
             line.receive(ReportFrame(StatusReport(node=node.me.id)))
-            again = later.enter_context(leader.reports.listen())
+            again = later.enter_context(leader.heartbeats.listen())
             again.receive(ReportFrame(StatusReport(node=node.me.id)))
         assert leader.node_status.view(node.me.id).online, "the other stream is open"
     assert not leader.node_status.view(node.me.id).online
-    with leader.reports.listen():
+    with leader.heartbeats.listen():
         assert not leader.node_status.view(node.me.id).online, "it has not reported"
 
 
@@ -273,7 +273,7 @@ async def test_disconnected_node_is_offline_until_it_reconnects(site: FakeSite) 
 async def test_report_on_another_node_is_refused(site: FakeSite, nodes: tuple[str, ...]) -> None:
     [leader] = await site.up("a")
     *accepted, refused = nodes
-    with leader.reports.listen() as line:
+    with leader.heartbeats.listen() as line:
         for node in accepted:
             line.receive(ReportFrame(StatusReport(node=node)))
         with pytest.raises(InvalidInput):
@@ -284,7 +284,7 @@ async def test_refresh_waits_for_an_overview(site: FakeSite) -> None:
     leader, node, third = await site.up("abc")
     leader.node_status.update(StatusReport(node=third.me.id))
     async with reporting(node):
-        await node.reports.refresh()
+        await node.heartbeats.refresh()
         assert node.node_status.view(third.me.id).online
         assert node.node_status.is_watched
 
@@ -297,7 +297,7 @@ async def test_refresh_uses_open_stream(site: FakeSite, monkeypatch: pytest.Monk
         for turn in range(3):
             site.clock.advance(heartbeats_module.MAX_AGE_S)
             leader.node_status.update(StatusReport(node=third.me.id, cpu=float(turn)))
-            await node.reports.refresh()
+            await node.heartbeats.refresh()
             assert node.node_status.reports()[third.me.id][0].cpu == turn
     assert site.peers.calls == [("report_stream", leader.api_address)]
 
@@ -314,7 +314,7 @@ async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch:
     async with reporting(old, node):
         await until(lambda: bool(site.peers.frames))
         new.node_status.update(StatusReport(node=new.me.id, cpu=7.0))
-        looking = asyncio.ensure_future(node.reports.refresh())
+        looking = asyncio.ensure_future(node.heartbeats.refresh())
         await until(lambda: site.peers.frames[-1].watching)
         site.consensus.lead(new.me.id)
         async with asyncio.timeout(5):
@@ -329,7 +329,7 @@ async def test_refresh_does_not_wait_for_closed_stream(site: FakeSite, monkeypat
     monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
-        looking = asyncio.ensure_future(node.reports.refresh())
+        looking = asyncio.ensure_future(node.heartbeats.refresh())
         await until(lambda: site.peers.frames[-1].watching)
         assert not looking.done()
         site.peers.unreachable.add(leader.api_address)
@@ -346,7 +346,7 @@ async def test_leader_knows_whether_node_vanished_or_shut_down(site: FakeSite, s
         await until(lambda: leader.node_status.view(node.me.id).online)
         assert not leader.node_status.view(node.me.id).vanished
     if shuts_down:
-        await node.reports.report_stop()
+        await node.heartbeats.report_stop()
     await until(lambda: not leader.node_status.view(node.me.id).online)
     assert leader.node_status.view(node.me.id).vanished is not shuts_down
 
@@ -356,17 +356,17 @@ async def test_refresh_ends_if_leader_is_silent(site: FakeSite, monkeypatch: pyt
     monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 0.01)
     monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
     async with asyncio.timeout(5), reporting(node):
-        await node.reports.refresh()
+        await node.heartbeats.refresh()
         monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 60.0)
-        await node.reports.refresh()  # the next one does not wait for it again
+        await node.heartbeats.refresh()  # the next one does not wait for it again
         site.consensus.depose()
         site.clock.advance(60)
-        await node.reports.refresh()
+        await node.heartbeats.refresh()
 
 
 async def test_leader_is_always_fresh(site: FakeSite) -> None:
     [leader] = await site.up("a")
-    await leader.reports.refresh()
+    await leader.heartbeats.refresh()
     assert site.peers.calls == []
 
 
@@ -397,7 +397,7 @@ def test_peak_halves_in_half_life() -> None:
 async def test_heartbeats_stop_when_cancelled_as_the_stream_breaks(site: FakeSite, delay: int) -> None:
     """Both happen at once in a merge. A node whose heartbeats go on never leaves its old cluster."""
     leader, node = await site.up("ab")
-    running = asyncio.create_task(node.reports.run())
+    running = asyncio.create_task(node.heartbeats.run())
     await until(lambda: leader.node_status.view(node.me.id).online)
     site.peers.disconnect(leader.api_address)
     await turns(delay)

@@ -67,14 +67,14 @@ def given(task_id: str, node: SiteNode, *, attempt: int = 1) -> list[Command]:
 
 def partly(node: SiteNode, task_id: str) -> None:
     """Download part of the task."""
-    node.folders.put(task_id, "file.bin", b"123")
-    node.folders.put(task_id, "file.bin.aria2", control_file(10))
+    node.storage.put(task_id, "file.bin", b"123")
+    node.storage.put(task_id, "file.bin.aria2", control_file(10))
     node.downloader.progress(task_id, 3, 10)
 
 
 def whole(node: SiteNode, task_id: str, name: str = "file.bin", data: bytes = b"12345") -> None:
     """Download all of the task."""
-    node.folders.put(task_id, name, data)
+    node.storage.put(task_id, name, data)
     node.downloader.complete(task_id, len(data))
 
 
@@ -110,13 +110,13 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
         checksum="md5=" + "0" * 32,
     )
     async with working(node):
-        await site.commit(Submit(A, node.secrets.encrypt(spec)), Assign(A, 1, node.me.id, ""))
+        await site.commit(Submit(A, node.credentials.encrypt(spec)), Assign(A, 1, node.me.id, ""))
         await until(lambda: node.row(A)() == "downloading")
         [job] = node.downloader.added
         assert job == Job(
             gid=A,
             urls=spec.urls,
-            folder=node.folders.root / ".ariacluster" / "00000000000000ee" / A / "data",
+            folder=node.storage.root / ".ariacluster" / "00000000000000ee" / A / "data",
             out="f",
             options=spec.options,
             headers=spec.headers,
@@ -125,8 +125,8 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
         whole(node, A, "f")
         await until(lambda: node.row(A)() == "completed")
         assert node.task(A).result == Result(total_bytes=5, file_count=1, files=(FileEntry("films/f", 5),))
-        await until(lambda: not node.folders.staging and not node.downloader.jobs)
-    assert node.folders.published == {"films/f": b"12345"}
+        await until(lambda: not node.storage.staging and not node.downloader.jobs)
+    assert node.storage.published == {"films/f": b"12345"}
     assert node.worker.progress() == {}
 
 
@@ -156,7 +156,7 @@ async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> 
     node.downloader.crash()
     node.downloader.restart()
     node.downloader.added.clear()
-    node.origins.asked.clear()
+    node.origin_probe.asked.clear()
     node.me = msgspec.structs.replace(before, tags={})
     node.renewed_worker()
     async with working(node):
@@ -165,10 +165,10 @@ async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> 
         await site.commit(Register(node.me))
         await until(lambda: {node.row(A)(), node.row(B)()} == {"pending"})
         await rounds(node)
-    assert not node.downloader.added and not node.origins.asked
+    assert not node.downloader.added and not node.origin_probe.asked
     task = node.task(A)
     assert (task.data_node, task.failures, to_text(task.reason)) == (node.me.id, (), "a lacks vpn=yes.")
-    assert node.folders.staging, "another node fetches what is there"
+    assert node.storage.staging, "another node fetches what is there"
 
 
 async def test_task_that_is_pinned_elsewhere_does_not_begin(site: FakeSite) -> None:
@@ -227,29 +227,29 @@ async def test_long_file_list_is_truncated(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         for n in range(100):
-            node.folders.put(A, f"torrent/{n:03}{'ä' * 400}", b"1")
+            node.storage.put(A, f"torrent/{n:03}{'ä' * 400}", b"1")
         node.downloader.complete(A, 100)
         await until(lambda: node.row(A)() == "completed")
     result = node.task(A).result
     assert result
     assert (result.file_count, result.total_bytes) == (100, 100)
     assert 0 < len(result.files) < 100
-    assert len(node.folders.published) == 100
+    assert len(node.storage.published) == 100
 
 
 async def test_restarted_aria2_continues_same_attempt(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.put(A, "file.bin", b"1")
-        node.folders.put(A, "file.bin.aria2", b"control")
+        node.storage.put(A, "file.bin", b"1")
+        node.storage.put(A, "file.bin.aria2", b"control")
         node.downloader.crash()
         await until(lambda: node.worker.problem != "")
         assert "aria2" in node.worker.problem
         node.downloader.restart()
         await until(lambda: len(node.downloader.added) == 2)
         await until(lambda: node.worker.problem == "")
-        assert node.folders.staging[A]["file.bin"] == b"1", "its bytes are there still"
+        assert node.storage.staging[A]["file.bin"] == b"1", "its bytes are there still"
         whole(node, A)
         await until(lambda: node.row(A)() == "completed")
     assert node.task(A).attempt == 1
@@ -270,7 +270,7 @@ async def test_crash_before_commit_is_repaired_from_receipt(site: FakeSite) -> N
         await downloading(site, node)
         node.replica.propose = mute  # type: ignore[method-assign,assignment]
         whole(node, A)
-        await until(lambda: refused and A in node.folders.receipts)
+        await until(lambda: refused and A in node.storage.receipts)
     assert node.row(A)() == "downloading"
     node.replica.propose = propose  # type: ignore[method-assign]
     node.downloader.crash()
@@ -278,9 +278,9 @@ async def test_crash_before_commit_is_repaired_from_receipt(site: FakeSite) -> N
     node.renewed_worker()
     async with working(node):
         await until(lambda: node.row(A)() == "completed")
-        await until(lambda: not node.folders.staging)
+        await until(lambda: not node.storage.staging)
     assert len(node.downloader.added) == 1, "not downloaded twice"
-    assert node.folders.published == {"file.bin": b"12345"}
+    assert node.storage.published == {"file.bin": b"12345"}
 
 
 async def test_superseded_attempt_is_stopped(site: FakeSite) -> None:
@@ -291,7 +291,7 @@ async def test_superseded_attempt_is_stopped(site: FakeSite) -> None:
             await site.commit(Release(A, 1, STALE), Assign(A, 2, other.me.id, ""))
             await until(lambda: not node.downloader.jobs and A in node.worker.spares)
             await site.commit(Cancel(A))
-            await until(lambda: not node.folders.staging)
+            await until(lambda: not node.storage.staging)
         await rounds(node)
     assert node.task(A).node == other.me.id
     assert len(node.downloader.added) == 1
@@ -304,7 +304,7 @@ async def cut_off_and_whole(site: FakeSite, node: SiteNode, other: SiteNode) -> 
     await downloading(site, node)
     site.consensus.cut(node.me.id)
     whole(node, A)
-    await until(lambda: node.folders.published != {})
+    await until(lambda: node.storage.published != {})
     await site.commit(Release(A, 1, STALE), Assign(A, 2, other.me.id, ""))
 
 
@@ -313,20 +313,20 @@ async def test_file_of_superseded_attempt_completes_task(site: FakeSite) -> None
     async with working(node):
         await cut_off_and_whole(site, node, other)
         site.consensus.heal(node.me.id)
-        await until(lambda: not node.folders.staging)
+        await until(lambda: not node.storage.staging)
     assert (node.task(A).state, node.task(A).node) == (TaskState.COMPLETED, node.me.id)
-    assert node.folders.published == {"file.bin": b"12345"}
+    assert node.storage.published == {"file.bin": b"12345"}
 
 
 async def test_file_changed_by_user_does_not_complete_task(site: FakeSite) -> None:
     other, node, _ = await site.up("abc")
     async with working(node):
         await cut_off_and_whole(site, node, other)
-        node.folders.published["file.bin"] = b"my own version"
+        node.storage.published["file.bin"] = b"my own version"
         site.consensus.heal(node.me.id)
-        await until(lambda: not node.folders.staging)
+        await until(lambda: not node.storage.staging)
     assert (node.task(A).state, node.task(A).node) == (TaskState.QUEUED, other.me.id)
-    assert node.folders.published == {"file.bin": b"my own version"}
+    assert node.storage.published == {"file.bin": b"my own version"}
 
 
 async def test_second_copy_stays_if_task_completed_elsewhere(site: FakeSite) -> None:
@@ -335,21 +335,21 @@ async def test_second_copy_stays_if_task_completed_elsewhere(site: FakeSite) -> 
         await cut_off_and_whole(site, node, other)
         await site.commit(Complete(A, 2, Result(total_bytes=5, file_count=1)))
         site.consensus.heal(node.me.id)
-        await until(lambda: not node.folders.staging)
+        await until(lambda: not node.storage.staging)
     assert (node.task(A).state, node.task(A).node) == (TaskState.COMPLETED, other.me.id)
-    assert node.folders.published == {"file.bin": b"12345"}
+    assert node.storage.published == {"file.bin": b"12345"}
 
 
 async def test_receipt_of_older_attempt_completes_task(site: FakeSite) -> None:
     [node] = await site.up("a")
     await site.commit(*given(A, node), Release(A, 1, STALE), Assign(A, 2, node.me.id, ""))
-    await node.folders.open(A, discard_existing=True)
-    node.folders.put(A, "file.bin", b"old")
-    await publish(node.folders, A, 1, "")
+    await node.storage.open(A, discard_existing=True)
+    node.storage.put(A, "file.bin", b"old")
+    await publish(node.storage, A, 1, "")
     async with working(node):
         await until(lambda: node.row(A)() == "completed")
     assert not node.downloader.added
-    assert node.folders.published == {"file.bin": b"old"}
+    assert node.storage.published == {"file.bin": b"old"}
 
 
 @pytest.mark.parametrize(("word", "state"), [(Cancel, "canceled"), (Remove, "gone")])
@@ -357,9 +357,9 @@ async def test_removed_task_leaves_no_files(site: FakeSite, word: type[Cancel | 
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.put(A, "file.bin", b"1")
+        node.storage.put(A, "file.bin", b"1")
         await site.commit(word(A))
-        await until(lambda: not node.downloader.jobs and not node.folders.staging)
+        await until(lambda: not node.downloader.jobs and not node.storage.staging)
     assert node.row(A)() == state
 
 
@@ -369,47 +369,47 @@ async def test_task_removed_with_data_leaves_no_files(site: FakeSite) -> None:
         await downloading(site, node)
         whole(node, A)
         await until(lambda: node.row(A)() == "completed")
-        assert node.folders.published
-        node.folders.refusal = "The disk is gone."
+        assert node.storage.published
+        node.storage.refusal = "The disk is gone."
         await site.commit(Remove(A, data=True))
         await rounds(node)
         assert list(node.replica.table.deletions_on(node.me.id)) == [A], "the node tries again"
-        node.folders.refusal = ""
+        node.storage.refusal = ""
         await until(lambda: not node.replica.table.deletions_on(node.me.id))
-    assert not node.folders.published
+    assert not node.storage.published
 
 
 async def test_paused_task_resumes_with_its_bytes(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.put(A, "file.bin", b"1")
-        node.folders.put(A, "file.bin.aria2", b"control")
+        node.storage.put(A, "file.bin", b"1")
+        node.storage.put(A, "file.bin.aria2", b"control")
         await site.commit(Pause(A))
         await until(lambda: not node.downloader.jobs)
         await rounds(node)
-        assert node.folders.staging[A]["file.bin"] == b"1"
+        assert node.storage.staging[A]["file.bin"] == b"1"
         await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
         await until(lambda: A in node.downloader.jobs)
-        assert node.folders.staging[A]["file.bin"] == b"1"
+        assert node.storage.staging[A]["file.bin"] == b"1"
 
 
 async def test_useless_partial_file_is_not_resumed(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.put(A, "file.bin", b"1")
-        node.folders.put(A, "file.bin.aria2", b"control")
+        node.storage.put(A, "file.bin", b"1")
+        node.storage.put(A, "file.bin.aria2", b"control")
         node.downloader.fail(A, 32, "checksum")
         await until(lambda: node.row(A)() == "pending")
         await site.commit(Assign(A, 2, node.me.id, ""))
         await until(lambda: len(node.downloader.added) == 2)
-        assert node.folders.staging[A] == {}
+        assert node.storage.staging[A] == {}
 
 
 async def test_staging_error_is_blamed_on_node(site: FakeSite) -> None:
     [node] = await site.up("a")
-    node.folders.refusal = "The disk is full."
+    node.storage.refusal = "The disk is full."
     async with working(node):
         await site.commit(*given(A, node))
         await until(lambda: node.row(A)() == "pending")
@@ -422,7 +422,7 @@ async def test_publishing_error_is_blamed_on_node(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.refusal = "The folder is not writable."
+        node.storage.refusal = "The folder is not writable."
         whole(node, A)
         await until(lambda: node.row(A)() == "pending")
         assert node.downloader.removed == [A]
@@ -456,18 +456,18 @@ async def test_nothing_is_deleted_before_table_is_ready(site: FakeSite) -> None:
     [node] = await site.up("a")
     await site.commit(*given(A, node), Start(A, 1))
     for task_id in (A, B):
-        await node.folders.open(task_id, discard_existing=True)
-        node.folders.put(task_id, "file.bin", b"1")
-        node.folders.put(task_id, "file.bin.aria2", b"control")
+        await node.storage.open(task_id, discard_existing=True)
+        node.storage.put(task_id, "file.bin", b"1")
+        node.storage.put(task_id, "file.bin.aria2", b"control")
     node.consensus._ready = False
     async with working(node):
         await rounds(node)
-        assert set(node.folders.staging) == {A, B}
+        assert set(node.storage.staging) == {A, B}
         assert node.downloader.added == []
         node.consensus._ready = True
-        await until(lambda: set(node.folders.staging) == {A})
+        await until(lambda: set(node.storage.staging) == {A})
         await until(lambda: node.row(A)() == "downloading")
-    assert node.folders.staging[A]["file.bin"] == b"1"
+    assert node.storage.staging[A]["file.bin"] == b"1"
 
 
 async def test_problem_is_reported_until_solved(site: FakeSite) -> None:
@@ -475,13 +475,13 @@ async def test_problem_is_reported_until_solved(site: FakeSite) -> None:
     assert node.worker.problem, "a node takes no tasks before its first check"
     async with working(node):
         await until(lambda: node.worker.problem == "")
-        node.folders.folder_problem = "The download folder is gone."
+        node.storage.folder_problem = "The download folder is gone."
         await until(lambda: node.worker.problem == "The download folder is gone.")
         await site.commit(*given(A, node))
         await rounds(node)
         assert node.row(A)() == "queued", "a node problem fails no task"
         assert node.downloader.added == []
-        node.folders.folder_problem = ""
+        node.storage.folder_problem = ""
         await until(lambda: node.row(A)() == "downloading")
         assert node.worker.problem == ""
 
@@ -529,17 +529,17 @@ async def test_receipt_never_deletes_published_files(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed" and not node.folders.staging)
+        await until(lambda: node.row(A)() == "completed" and not node.storage.staging)
     # The crash came between the commit and the cleanup.
-    node.folders.staging[A] = {}
-    node.folders._moved[A] = {"file.bin": b"12345"}
+    node.storage.staging[A] = {}
+    node.storage._moved[A] = {"file.bin": b"12345"}
     result = node.task(A).result
     assert result
-    node.folders.receipts[A] = Receipt(attempt=1, result=result)
+    node.storage.receipts[A] = Receipt(attempt=1, result=result)
     node.renewed_worker()
     async with working(node):
-        await until(lambda: not node.folders.staging)
-    assert node.folders.published == {"file.bin": b"12345"}
+        await until(lambda: not node.storage.staging)
+    assert node.storage.published == {"file.bin": b"12345"}
 
 
 async def test_worker_continues_after_aria2_error(site: FakeSite) -> None:
@@ -581,14 +581,14 @@ async def test_low_disk_evacuates_and_full_disk_stops_downloads(site: FakeSite) 
         disk(node, MIN_FREE // 4)
         await until(lambda: not node.downloader.jobs)
         assert node.worker.problem.startswith("health.disk ")
-        assert node.folders.staging[A]["file.bin"] == b"123"
+        assert node.storage.staging[A]["file.bin"] == b"123"
         disk(node, MIN_FREE)
         await rounds(node)
         assert node.downloader.jobs == {}, "not before there is some more room"
         disk(node, 2 * MIN_FREE)
         await until(lambda: A in node.downloader.jobs)
         assert (node.worker.evacuate, node.worker.problem) == (False, "")
-    assert node.folders.staging[A]["file.bin"] == b"123"
+    assert node.storage.staging[A]["file.bin"] == b"123"
     assert node.task(A).attempt == 1
 
 
@@ -618,7 +618,7 @@ async def test_moved_task_is_dropped_despite_folder_problem(site: FakeSite) -> N
     node, other = await site.up("ab")
     async with working(node):
         await downloading(site, node)
-        node.folders.folder_problem = "The download folder is not writable."
+        node.storage.folder_problem = "The download folder is not writable."
         await until(lambda: node.worker.problem != "")
         await site.commit(Move(A, 2, other.me.id, "", transfer=True))
         await until(lambda: not node.downloader.jobs)
@@ -630,13 +630,13 @@ async def test_folder_problem_stops_downloads_and_keeps_bytes(site: FakeSite) ->
     async with working(node):
         await downloading(site, node)
         partly(node, A)
-        node.folders.folder_problem = node.folders.refusal = "The download folder is not the folder it was."
+        node.storage.folder_problem = node.storage.refusal = "The download folder is not the folder it was."
         await until(lambda: not node.downloader.jobs)
         await rounds(node)
         assert (node.row(A)(), node.downloader.jobs) == ("downloading", {})
-        node.folders.folder_problem = node.folders.refusal = ""
+        node.storage.folder_problem = node.storage.refusal = ""
         await until(lambda: A in node.downloader.jobs)
-    assert node.folders.staging[A]["file.bin"] == b"123"
+    assert node.storage.staging[A]["file.bin"] == b"123"
     assert (node.task(A).attempt, node.task(A).failures) == (1, ())
 
 
@@ -644,11 +644,11 @@ async def test_new_task_is_not_blamed_for_missing_folder(site: FakeSite) -> None
     [node] = await site.up("a")
     async with working(node):
         await until(lambda: node.worker.problem == "")
-        node.folders.folder_problem = node.folders.refusal = "The download folder is not the folder it was."
+        node.storage.folder_problem = node.storage.refusal = "The download folder is not the folder it was."
         await site.commit(*given(A, node))
         await until(lambda: node.worker.problem != "")
         await rounds(node)
-        node.folders.folder_problem = node.folders.refusal = ""
+        node.storage.folder_problem = node.storage.refusal = ""
         await until(lambda: node.row(A)() == "downloading")
     assert (node.task(A).attempt, node.task(A).failures) == (1, ())
 
@@ -657,7 +657,7 @@ async def test_complete_download_is_published_despite_folder_problem(site: FakeS
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.folder_problem = "Its permissions are odd."
+        node.storage.folder_problem = "Its permissions are odd."
         whole(node, A)
         await until(lambda: node.row(A)() == "completed")
 
@@ -666,12 +666,12 @@ async def test_folder_problem_is_not_blamed_on_task(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.folder_problem = "The download folder is gone."
+        node.storage.folder_problem = "The download folder is gone."
         node.downloader.fail(A, 16, "Failed to open the file")  # before the next folder check
         await until(lambda: not node.downloader.jobs)
         await rounds(node)
         assert node.row(A)() == "downloading"
-        node.folders.folder_problem = ""
+        node.storage.folder_problem = ""
         await until(lambda: A in node.downloader.jobs)
     assert node.task(A).failures == ()
 
@@ -680,12 +680,12 @@ async def test_complete_download_is_published_when_disk_recovers(site: FakeSite)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.folder_problem = node.folders.refusal = "The folder is not writable."
+        node.storage.folder_problem = node.storage.refusal = "The folder is not writable."
         whole(node, A)
         await until(lambda: node.worker.problem != "")
         await rounds(node)
         assert node.row(A)() == "downloading", "it is complete and can wait"
-        node.folders.folder_problem = node.folders.refusal = ""
+        node.storage.folder_problem = node.storage.refusal = ""
         await until(lambda: node.row(A)() == "completed")
 
 
@@ -699,16 +699,16 @@ async def test_folders_stay_while_aria2_may_run(site: FakeSite) -> None:
         await until(lambda: node.worker.problem != "")
         await site.commit(Release(A, 1, STALE), Assign(A, 2, other.me.id, ""), Cancel(A))
         await rounds(node)
-        assert A in node.folders.staging
+        assert A in node.storage.staging
         assert node.worker.writes(A)
         node.downloader.crash_count += 1
-        await until(lambda: A not in node.folders.staging)
+        await until(lambda: A not in node.storage.staging)
         assert not node.worker.writes(A)
 
 
 async def test_one_error_does_not_stop_round(site: FakeSite) -> None:
     [node] = await site.up("a")
-    discard_all = node.folders.discard_all
+    discard_all = node.storage.discard_all
 
     async def refused(task_ids: Sequence[str]) -> list[Unavailable | None]:
         refusal = Unavailable("The disk does not want to.")
@@ -717,13 +717,13 @@ async def test_one_error_does_not_stop_round(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node, A)
         await downloading(site, node, B)
-        node.folders.discard_all = refused  # type: ignore[method-assign]
+        node.storage.discard_all = refused  # type: ignore[method-assign]
         await site.commit(Cancel(A), Cancel(B))
-        await until(lambda: B not in node.folders.staging)
+        await until(lambda: B not in node.storage.staging)
         await downloading(site, node, C)
-        assert A in node.folders.staging
-        node.folders.discard_all = discard_all  # type: ignore[method-assign]
-        await until(lambda: A not in node.folders.staging)
+        assert A in node.storage.staging
+        node.storage.discard_all = discard_all  # type: ignore[method-assign]
+        await until(lambda: A not in node.storage.staging)
 
 
 # -- limits -------------------------------------------------------------------------------------------------------
@@ -777,12 +777,12 @@ async def test_partial_file_is_resumed_unless_origin_changed(
     site: FakeSite, answer: Probe | None, continues: bool
 ) -> None:
     [node] = await site.up("a")
-    origins = node.origins
+    origins = node.origin_probe
     origins.answers[URL] = answer
     async with working(node):
         await resumed(site, node, origins, 10)
         await until(lambda: A in node.downloader.jobs and node.row(A)() == "downloading")
-        assert node.folders.staging[A].get("file.bin") == (b"123" if continues else None)
+        assert node.storage.staging[A].get("file.bin") == (b"123" if continues else None)
         assert origins.asked == [URL], "once, and not before there was something"
         if not continues and answer:
             await until(lambda: node.task(A).size == (answer.size or 10))
@@ -791,7 +791,7 @@ async def test_partial_file_is_resumed_unless_origin_changed(
 
 async def test_slow_server_delays_only_its_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     [node] = await site.up("a")
-    origins = node.origins
+    origins = node.origin_probe
     async with working(node):
         origins.hold()
         await resumed(site, node, origins, 10)
@@ -805,17 +805,17 @@ async def test_slow_server_delays_only_its_task(site: FakeSite, monkeypatch: pyt
 async def test_silent_server_is_ignored(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(origin_checks, "CHECK_TIMEOUT_S", 0.05)
     [node] = await site.up("a")
-    origins = node.origins
+    origins = node.origin_probe
     async with working(node):
         origins.hold()
         await resumed(site, node, origins, 10)
         await until(lambda: A in node.downloader.jobs)
-    assert node.folders.staging[A]["file.bin"] == b"123"
+    assert node.storage.staging[A]["file.bin"] == b"123"
 
 
 async def test_server_is_not_asked_without_partial_file_or_known_size(site: FakeSite) -> None:
     [node] = await site.up("a")
-    origins = node.origins
+    origins = node.origin_probe
     async with working(node):
         await site.commit(Submit(A, SPEC), SetFileInfo(A, 10, '"1"'), Assign(A, 1, node.me.id, ""))
         await until(lambda: node.row(A)() == "downloading")
@@ -837,7 +837,7 @@ async def test_file_that_does_not_fit_beside_another_is_given_back(site: FakeSit
         node.downloader.progress(B, 1, size)
         await until(lambda: node.row(B)() == "pending")
     assert (node.task(B).size, node.task(B).data_node, node.task(B).failures) == (size, None, ())
-    assert (node.row(A)(), node.origins.asked) == ("downloading", [])
+    assert (node.row(A)(), node.origin_probe.asked) == ("downloading", [])
 
 
 async def test_aria2_reports_size_at_start(site: FakeSite) -> None:
@@ -863,7 +863,7 @@ async def test_growing_size_is_reported_in_steps(site: FakeSite) -> None:
 async def test_size_that_differs_from_partial_file_restarts_download(site: FakeSite) -> None:
     """The file changed and no probe detected it. Resuming would mix two files."""
     [node] = await site.up("a")
-    origins = node.origins
+    origins = node.origin_probe
     async with working(node):
         await resumed(site, node, origins, 10)
         node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 3, 12)
@@ -871,7 +871,7 @@ async def test_size_that_differs_from_partial_file_restarts_download(site: FakeS
         await rounds(node)
     assert node.task(A).size == 12
     assert len(node.downloader.added) == 3, "once more, and only once"
-    assert node.folders.staging[A] == {}
+    assert node.storage.staging[A] == {}
 
 
 async def test_document_size_differs_from_its_content(site: FakeSite) -> None:
@@ -887,7 +887,7 @@ async def test_document_size_differs_from_its_content(site: FakeSite) -> None:
         await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
         await until(lambda: node.row(A)() == "downloading")
     assert len(node.downloader.added) == 2
-    assert node.folders.staging[A]["file.bin"] == b"123"
+    assert node.storage.staging[A]["file.bin"] == b"123"
 
 
 @pytest.mark.parametrize("not_before", [10_000, 90_000])
@@ -993,11 +993,11 @@ async def test_missing_staging_folder_is_noticed(site: FakeSite, monkeypatch: py
     async with working(node):
         await downloading(site, node)
         await downloading(site, node, B)
-        del node.folders.staging[A]
+        del node.storage.staging[A]
         await rounds(node)
         assert len(node.downloader.added) == 2, "it does not scan constantly"
         monkeypatch.setattr(actual_state, "RESCAN_INTERVAL_S", 0.01)
-        await until(lambda: A in node.folders.staging and A in node.downloader.jobs)
+        await until(lambda: A in node.storage.staging and A in node.downloader.jobs)
         await rounds(node)
     assert [job.gid for job in node.downloader.added] == [A, B, A]
 
@@ -1007,24 +1007,24 @@ async def test_abandoned_staging_folder_is_deleted(site: FakeSite, monkeypatch: 
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        await node.folders.open(B, discard_existing=True)
-        await until(lambda: set(node.folders.staging) == {A})
+        await node.storage.open(B, discard_existing=True)
+        await until(lambda: set(node.storage.staging) == {A})
 
 
 async def test_task_reassigned_during_round_is_not_started(site: FakeSite) -> None:
     """Another node may already be reading its data."""
     node, other = await site.up("ab")
-    open_folder = node.folders.open
+    open_folder = node.storage.open
 
     async def slow(task_id: str, *, discard_existing: bool) -> Path:
         if task_id == A:
             await site.commit(Move(A, 2, other.me.id, ""), Move(B, 2, other.me.id, ""))
         return await open_folder(task_id, discard_existing=discard_existing)
 
-    node.folders.open = slow  # type: ignore[method-assign]
+    node.storage.open = slow  # type: ignore[method-assign]
     async with working(node):
         await site.commit(*given(A, node), *given(B, node))
-        await until(lambda: not node.folders.staging and node.task(B).attempt == 2)
+        await until(lambda: not node.storage.staging and node.task(B).attempt == 2)
         await rounds(node)
     assert node.downloader.added == []
 
@@ -1097,7 +1097,7 @@ async def test_downloads_that_end_together_are_reported_together(
         setattr(owner, name, call)
 
     for name in ("open_all", "publish_all", "discard_all"):
-        counted(node.folders, name)
+        counted(node.storage, name)
     for name in ("add_all", "remove_all"):
         counted(node.downloader, name)
     async with working(node):
@@ -1106,7 +1106,7 @@ async def test_downloads_that_end_together_are_reported_together(
         begun = site.consensus.last
         for id in ids:
             whole(node, id, f"{id}.bin")
-        await until(lambda: not node.folders.staging and not node.downloader.jobs)
+        await until(lambda: not node.storage.staging and not node.downloader.jobs)
         assert all(node.row(id)() == "completed" for id in ids)
     assert sum(wanted["publish_all"]) == sum(wanted["open_all"]) == sum(wanted["discard_all"]) == 20
     assert max(map(len, wanted.values())) <= 3
@@ -1119,17 +1119,17 @@ async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: 
     async with working(node):
         await downloading(site, node, A)
         await downloading(site, node, B)
-        node.folders.disk.clear()
+        node.storage.disk.clear()
         whole(node, A, "large.bin", b"12345")
         await rounds(node)
         whole(node, B, "small.bin", b"123")
         await until(lambda: node.row(B)() == "completed")
         await downloading(site, node, C)
         assert node.row(A)() == "downloading"
-        assert set(node.folders.published) == {"small.bin"}
-        node.folders.disk.set()
+        assert set(node.storage.published) == {"small.bin"}
+        node.storage.disk.set()
         await until(lambda: node.row(A)() == "completed")
-    assert set(node.folders.published) == {"small.bin", "large.bin"}
+    assert set(node.storage.published) == {"small.bin", "large.bin"}
 
 
 async def test_flush_error_is_reported_at_publishing(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1137,7 +1137,7 @@ async def test_flush_error_is_reported_at_publishing(site: FakeSite, monkeypatch
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.folders.refusal = "The disk is broken."
+        node.storage.refusal = "The disk is broken."
         whole(node, A)
         await until(lambda: bool(node.task(A).failures))
         assert node.task(A).failures[-1].message == "The disk is broken."
@@ -1152,7 +1152,7 @@ async def test_failed_publication_does_not_block_others(site: FakeSite) -> None:
         whole(node, A, "a.bin")
         whole(node, C, "c.bin")
         await until(lambda: node.row(A)() == node.row(C)() == "completed" and bool(node.task(B).failures))
-    assert set(node.folders.published) == {"a.bin", "c.bin"}
+    assert set(node.storage.published) == {"a.bin", "c.bin"}
 
 
 async def test_failed_publications_leave_aria2_together(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1180,7 +1180,7 @@ async def test_failed_publications_leave_aria2_together(site: FakeSite, monkeypa
 @pytest.mark.parametrize("word", [Cancel, Remove])
 async def test_task_that_ends_while_publishing_keeps_files(site: FakeSite, word: type[Cancel | Remove]) -> None:
     [node] = await site.up("a")
-    publish_all = node.folders.publish_all
+    publish_all = node.storage.publish_all
 
     async def slow(requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         receipts = await publish_all(requests)
@@ -1188,24 +1188,24 @@ async def test_task_that_ends_while_publishing_keeps_files(site: FakeSite, word:
             await site.commit(word(A))
         return receipts
 
-    node.folders.publish_all = slow  # type: ignore[method-assign]
+    node.storage.publish_all = slow  # type: ignore[method-assign]
     async with working(node):
         await site.commit(*given(A, node), *given(B, node))
         await until(lambda: len(node.downloader.jobs) == 2)
         whole(node, A, "a.bin")
         whole(node, B, "b.bin")
-        await until(lambda: node.row(B)() == "completed" and not node.folders.staging)
-    assert set(node.folders.published) == {"a.bin", "b.bin"}
+        await until(lambda: node.row(B)() == "completed" and not node.storage.staging)
+    assert set(node.storage.published) == {"a.bin", "b.bin"}
 
 
 @pytest.mark.parametrize("word", ["pause", "move", "restart"])
 async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite, word: str) -> None:
     node, other, _ = await site.up("abc")
-    node.folders.disk.clear()
+    node.storage.disk.clear()
     async with working(node):
         await downloading(site, node)
         whole(node, A, data=b"x" * (completion.SMALL_FILE + 1))
-        await until(lambda: A in node.folders.whole)
+        await until(lambda: A in node.storage.whole)
         if word == "pause":
             await site.commit(Pause(A))
         elif word == "move":
@@ -1215,10 +1215,10 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
         node.downloader.crash()
     node.renewed_worker()
     async with working(node):
-        node.folders.disk.set()
+        node.storage.disk.set()
         await until(lambda: node.row(A)() == "completed")
     assert len(node.downloader.added) == 1
-    assert (node.task(A).node, len(node.folders.published)) == (node.me.id, 1)
+    assert (node.task(A).node, len(node.storage.published)) == (node.me.id, 1)
 
 
 async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1226,19 +1226,19 @@ async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monk
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        publish_all = node.folders.publish_all
+        publish_all = node.storage.publish_all
 
         async def refused(requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
             for request in requests:
-                node.folders.whole[request.task_id] = request.content
+                node.storage.whole[request.task_id] = request.content
             return [Unavailable("The folder may not be written.") for _ in requests]
 
-        node.folders.publish_all = refused  # type: ignore[method-assign]
+        node.storage.publish_all = refused  # type: ignore[method-assign]
         whole(node, A)
         await until(lambda: node.row(A)() == "pending")
         assert node.task(A).reason == "The folder may not be written."
         assert not node.downloader.jobs, "others get the slot"
-        node.folders.publish_all = publish_all  # type: ignore[method-assign]
+        node.storage.publish_all = publish_all  # type: ignore[method-assign]
         await until(lambda: node.row(A)() == "completed")
     assert len(node.downloader.added) == 1
 
@@ -1285,7 +1285,7 @@ async def test_download_that_is_moved_as_it_finishes_is_not_published_twice(
 async def test_small_torrent_is_flushed_in_background(site: FakeSite) -> None:
     """It may have thousands of files, and each of them is synced."""
     [node] = await site.up("a")
-    node.folders.disk.clear()
+    node.storage.disk.clear()
     spec = msgspec.structs.replace(SPEC, urls=(f"magnet:?xt=urn:btih:{'a' * 40}",))
     async with working(node):
         await site.commit(Submit(A, spec), Assign(A, 1, node.me.id, ""))
@@ -1293,6 +1293,6 @@ async def test_small_torrent_is_flushed_in_background(site: FakeSite) -> None:
         whole(node, A)
         await rounds(node)
         await downloading(site, node, B)
-        assert not node.folders.published
-        node.folders.disk.set()
+        assert not node.storage.published
+        node.storage.disk.set()
         await until(lambda: node.row(A)() == "completed")

@@ -1,4 +1,4 @@
-"""Contract of the document store: the fake, and a real disk."""
+"""Uploaded documents on the disk."""
 
 import hashlib
 from pathlib import Path
@@ -6,19 +6,18 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.storage.uploaded_documents import DocumentFolder, DocumentStore
-from tests.support.fake_documents import FakeDocumentStore
+from ariacluster_node.storage.uploaded_documents import DocumentFolder
 
 DATA = b"a document"
 DIGEST = hashlib.sha256(DATA).hexdigest()
 
 
-@pytest.fixture(params=["fake", "disk"])
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> DocumentStore:
-    return FakeDocumentStore() if request.param == "fake" else DocumentFolder(tmp_path / "documents")
+@pytest.fixture
+def store(tmp_path: Path) -> DocumentFolder:
+    return DocumentFolder(tmp_path / "documents")
 
 
-async def test_stored_document_can_be_read(store: DocumentStore) -> None:
+async def test_stored_document_can_be_read(store: DocumentFolder) -> None:
     assert await store.list_digests() == set()
     assert await store.get(DIGEST) is None
     for _ in range(2):
@@ -29,7 +28,7 @@ async def test_stored_document_can_be_read(store: DocumentStore) -> None:
     assert await store.list_digests() == set()
 
 
-async def test_document_with_wrong_digest_is_refused(store: DocumentStore) -> None:
+async def test_document_with_wrong_digest_is_refused(store: DocumentFolder) -> None:
     with pytest.raises(InvalidInput):
         await store.put(DIGEST, DATA + b"!")
     assert await store.list_digests() == set()

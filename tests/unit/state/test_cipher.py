@@ -1,4 +1,4 @@
-"""`SecretCipher`, on the fake and on the real implementation."""
+"""The cipher for the secrets of tasks."""
 
 import re
 
@@ -7,26 +7,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.state.credential_encryption import SecretCipher, SivCipher
-from tests.support.fake_cipher import FakeCipher
+from ariacluster_node.state.credential_encryption import SivCipher
 
 KEY, OTHER = b"k" * 32, b"o" * 32
+cipher = SivCipher()
 
-ciphers = pytest.mark.parametrize("cipher", [FakeCipher(), SivCipher()], ids=["fake", "siv"])
 
-
-@ciphers
 @given(text=st.text(alphabet=st.characters(exclude_categories=["Cs"], exclude_characters="\0")))
-def test_encryption_is_reversible_and_deterministic(cipher: SecretCipher, text: str) -> None:
+def test_encryption_is_reversible_and_deterministic(text: str) -> None:
     sealed = cipher.encrypt(KEY, text)
     assert re.fullmatch(r"[A-Za-z0-9_-]+", sealed)
     assert cipher.decrypt(KEY, sealed) == text
     assert cipher.encrypt(KEY, text) == sealed
 
 
-@ciphers
 @pytest.mark.parametrize("text", ["", "s3cret", "é☃" * 500])
-def test_wrong_key_cannot_decrypt(cipher: SecretCipher, text: str) -> None:
+def test_wrong_key_cannot_decrypt(text: str) -> None:
     sealed = cipher.encrypt(KEY, text)
     assert len(text) < 4 or text not in sealed
     assert cipher.encrypt(OTHER, text) != sealed
@@ -36,17 +32,17 @@ def test_wrong_key_cannot_decrypt(cipher: SecretCipher, text: str) -> None:
 
 
 def test_any_changed_character_is_detected() -> None:
-    sealed = SivCipher().encrypt(KEY, "s3cret")
+    sealed = cipher.encrypt(KEY, "s3cret")
     for place, sign in enumerate(sealed[:-1]):
         damaged = sealed[:place] + ("A" if sign != "A" else "B") + sealed[place + 1 :]
         with pytest.raises(Unavailable):
-            SivCipher().decrypt(KEY, damaged)
+            cipher.decrypt(KEY, damaged)
 
 
 def test_encryption_uses_a_derived_key() -> None:
     """A fixed value: existing secrets must still decrypt after an update."""
-    assert SivCipher().decrypt(b"\0" * 32, SivCipher().encrypt(b"\0" * 32, "s3cret")) == "s3cret"
-    assert SivCipher().encrypt(b"\0" * 32, "s3cret") == PINNED
+    assert cipher.decrypt(b"\0" * 32, cipher.encrypt(b"\0" * 32, "s3cret")) == "s3cret"
+    assert cipher.encrypt(b"\0" * 32, "s3cret") == PINNED
 
 
 PINNED = "UlMWlj3RbGElPmSYJQWYCpiwcUuDnQ"

@@ -1,0 +1,287 @@
+"""Create and connect the services and the API of one node.
+
+The node passes the real network, aria2 and disks as `Adapters`; tests pass fakes. `node.py` starts and stops everything.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from aiohttp import web
+
+from ariacluster.domain.member import Member
+from ariacluster.protocol.host_check import KnownHosts
+from ariacluster_node.api import events as events_api
+from ariacluster_node.api import files as files_api
+from ariacluster_node.api import metrics as metrics_api
+from ariacluster_node.api import peer_files
+from ariacluster_node.api.app import make_app
+from ariacluster_node.api.http import Services
+from ariacluster_node.api.metrics import Counters
+from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.aria2.origin_probe import OriginProbe
+from ariacluster_node.aria2_rpc import routes as aria2_rpc
+from ariacluster_node.aria2_rpc.lists import TaskLists
+from ariacluster_node.aria2_rpc.live_details import Details
+from ariacluster_node.aria2_rpc.methods import Aria2Methods
+from ariacluster_node.aria2_rpc.notifications import Notifier
+from ariacluster_node.cluster.bootstrap import Bootstrap
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
+from ariacluster_node.cluster.lost_members import LostNodeMonitor
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_state import NodeState, Permission
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.voter_changes import VoterManager
+from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.hub import EventHub
+from ariacluster_node.events.notification_sender import NotificationSender
+from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
+from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
+from ariacluster_node.files.share_links import ShareLinks
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.task_errors import TaskErrors
+from ariacluster_node.storage.incoming_copies import IncomingFolder
+from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.storage.published_files import PublishedFiles
+from ariacluster_node.storage.uploaded_documents import DocumentFolder
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.machine import Machine
+from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.bulk_actions import Bulk
+from ariacluster_node.tasks.forwarding import Forwarder
+from ariacluster_node.tasks.owner_links import OwnerLinks
+from ariacluster_node.tasks.query import TaskIndex, TaskQuery
+from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.actions import ActionRunner
+from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
+from ariacluster_node.worker.completion import Completion
+from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.incidents import Incidents
+from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.usage_meter import UsageMeter
+from ariacluster_node.worker.worker import Worker
+
+Service = Callable[[], Coroutine[Any, Any, None]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Adapters:
+    """The node's access to the outside. The consensus is not here: each cluster has its own, see `Replica.attach`."""
+
+    clock: ClusterClock
+    downloader: Downloader
+    storage: DownloadStorage
+    published_files: PublishedFiles
+    node_state: NodeState
+    peer_client: PeerClient
+    peer_addresses: PeerAddresses
+    discovery: Discovery | None
+    origin_probe: OriginProbe
+    notification_sender: NotificationSender
+    cluster_key: Callable[[], bytes | None]
+    """Returns None until the node has joined a cluster."""
+    create_machine: Callable[[Path], Machine]
+    """Takes the folder whose disk to measure. A machine measures CPU use between its calls, so each user needs its own."""
+    current_address: Callable[[], Awaitable[str]] | None
+    """None if the node listens on one fixed address."""
+    lookup: Callable[[str], Awaitable[list[str]]] | None = None
+    """See `OwnerLinks`."""
+
+
+class Wiring:
+    """All services of the node `me`. `membership` and `permissions` are those that an earlier run has saved."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        adapters: Adapters,
+        me: Member,
+        membership: Membership | None,
+        permissions: dict[str, Permission],
+    ) -> None:
+        self.settings = settings
+        self.adapters = adapters
+        self.me = me
+        self.replica = Replica(me.id, adapters.clock)
+        self.node_status = NodeStatusTable(self.replica, adapters.clock)
+        self.credentials = CredentialStore(SivCipher(), adapters.cluster_key)
+        self._create_cluster_services(membership)
+        self._create_task_services(permissions)
+        self._create_api_services()
+
+    def node_services(self) -> list[Service]:
+        """List the background services that run as long as the node does."""
+        incidents = Incidents(self.replica, self.worker, self.copy_downloader, self.adapters.clock)
+        return [self.event_hub.run, self.counters.run, incidents.run]
+
+    def cluster_services(self) -> list[Service]:
+        """List the background services that run while the node is in a cluster. They start again in the next one."""
+        services: list[Service] = [
+            self.local_node.run,
+            self.voter_manager.run,
+            self.task_scheduler.run,
+            self.copy_scheduler.run,
+            CopyAudit(self.replica, self.adapters.published_files, self.adapters.storage).run,
+            self.lost_node_monitor.run,
+            self.heartbeats.run,
+            self.documents.run,
+            self.usage.run,
+            self.notifications.run,
+        ]
+        return services if self.settings.witness else [*services, self.worker.run]
+
+    def create_app(self, guard: RequestGuard | None = None) -> web.Application:
+        """Return the HTTP application with all routes: the API, aria2's RPC, and those for other nodes."""
+        app = make_app(self.services, guard=guard)
+        events_api.add_routes(app, self.event_hub)
+        metrics_api.add_routes(app, self.counters, self.event_hub)
+        peer_files.add_document_routes(app, self.documents)
+        files_api.add_routes(app, self.task_files, self.share_links)
+        peer_files.add_copy_routes(app, self.file_sender)
+        peer_files.add_partial_routes(app, self.handoff_source)
+        lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
+        details = Details(self.services, lists, self.documents)
+        methods = Aria2Methods(self.services, lists, details, secret=self.settings.rpc_secret)
+        aria2_rpc.add_routes(app, methods, Notifier(self.replica))
+        return app
+
+    def create_worker(self) -> Worker:
+        """Return a worker that knows nothing about aria2 and the staging folders yet."""
+        replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
+        local_servers, now = self.owner_links.servers_of, asyncio.get_running_loop().time
+        origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
+        context = WorkerContext(
+            replica=replica,
+            downloader=self.copy_downloader,
+            storage=storage,
+            aria2=Aria2State(self.copy_downloader, now, self.credentials, self.documents, local_servers),
+            staging=StagingIndex(storage, now),
+            health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
+            checks=BackgroundChecks(origin_probe, storage, local_servers),
+            handoffs=HandoffTarget(replica, storage, adapters.peer_client),
+            errors=TaskErrors(replica, fails=replica.is_assigned_here),
+        )
+        return Worker(context, ActionRunner(context, Completion(context)), self.credentials, self.usage, self.me)
+
+    def _create_cluster_services(self, membership: Membership | None) -> None:
+        """Create the services that find, join and lead a cluster."""
+        settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
+        self.discovered = DiscoveredNodes(
+            adapters.discovery, adapters.peer_client, clock, lambda: self.local_node.announcement()
+        )
+        self.local_node: LocalNode = LocalNode(
+            self.me,
+            settings.cluster,
+            membership,
+            replica,
+            self.discovered,
+            adapters.node_state,
+            current_address=adapters.current_address,
+            invited=bool(settings.join),
+        )
+        self.bootstrap = Bootstrap(
+            self.local_node,
+            self.discovered,
+            adapters.peer_client,
+            clock,
+            multicast=settings.mdns,
+            invited_by=tuple(settings.join),
+        )
+        self.cluster_merge = ClusterMerge(
+            self.local_node, replica, self.discovered, self.bootstrap, adapters.node_state, clock, self.credentials
+        )
+        self.voter_manager = VoterManager(replica, clock)
+        self.lost_node_monitor = LostNodeMonitor(
+            replica, self.node_status, clock, node_timeout=settings.node_timeout, forget_after=settings.forget_after
+        )
+        self.task_scheduler = TaskScheduler(replica, self.node_status, clock, node_timeout=settings.node_timeout)
+
+    def _create_task_services(self, permissions: dict[str, Permission]) -> None:
+        """Create the services that check, download and report tasks."""
+        settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
+        self.owner_links = OwnerLinks(
+            replica,
+            self.me,
+            self.credentials,
+            permissions,
+            save=adapters.node_state.save_permissions,
+            lookup=adapters.lookup,
+            names=KnownHosts(settings.allow_host),
+        )
+        self.document_folder = DocumentFolder(settings.data_folder / "documents")
+        self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
+        self.usage = UsageMeter(replica, clock)
+        self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
+        self.copy_scheduler = CopyScheduler(replica, self.node_status, adapters.peer_client)
+        self.copy_downloader = CopyDownloader(adapters.downloader, replica, adapters.peer_client, IncomingFolder)
+        self.worker = self.create_worker()
+        self.heartbeats = Heartbeats(
+            replica,
+            self.node_status,
+            self.local_node,
+            self.worker,
+            self.copy_downloader,
+            adapters.create_machine(settings.data_folder if settings.witness else settings.download_folder),
+            adapters.peer_client,
+            clock,
+        )
+
+    def _create_api_services(self) -> None:
+        """Create the services that answer requests."""
+        adapters, replica, clock = self.adapters, self.replica, self.adapters.clock
+        local_node, node_status, peer_client = self.local_node, self.node_status, adapters.peer_client
+        history = HistoryService(replica)
+        self.node_actions = node_actions = NodeActions(replica, node_status, clock)
+        owner_links = None if self.settings.allow_local or self.settings.witness else self.owner_links
+        self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, owner_links)
+        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
+        task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
+        self.overview = Overview(
+            replica, node_status, node_actions, local_node, self.cluster_merge, self.discovered, clock
+        )
+        self.services = Services(
+            peer_addresses=adapters.peer_addresses,
+            owner_token=secrets.token_hex(32),
+            tasks=task_actions,
+            node_actions=node_actions,
+            overview=self.overview,
+            replica=replica,
+            local_node=local_node,
+            cluster_merge=self.cluster_merge,
+            heartbeats=self.heartbeats,
+            settings=SettingsService(replica, self.credentials),
+            usage=self.usage,
+            notifications=self.notifications,
+            history=history,
+            task_query=task_query,
+            submissions=self.submissions,
+            bulk_actions=Bulk(replica, task_query, task_actions, node_actions),
+            forwarder=Forwarder(
+                replica, local_node, node_actions, task_actions, self.copy_downloader, peer_client, self.documents
+            ),
+        )
+        self.event_hub = EventHub(replica, node_status, local_node, self.overview, task_actions, history)
+        self.counters = Counters(replica)
+        self.task_files = TaskFiles(replica, self.overview, self.copy_downloader, adapters.published_files, peer_client)
+        self.share_links = ShareLinks(replica, clock, adapters.cluster_key)
+        self.file_sender = FileSender(replica, self.task_files)
+        self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))

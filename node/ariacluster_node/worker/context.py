@@ -1,0 +1,24 @@
+"""The collaborators that the worker, its `ActionRunner` and its `Completion` share."""
+
+from dataclasses import dataclass
+
+from ariacluster_node.aria2.interface import Downloader
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.task_errors import TaskErrors
+from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
+from ariacluster_node.worker.handoff import HandoffTarget
+from ariacluster_node.worker.origin_checks import BackgroundChecks
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerContext:
+    replica: Replica
+    downloader: Downloader
+    storage: DownloadStorage
+    aria2: Aria2State
+    staging: StagingIndex
+    health: HealthMonitor
+    checks: BackgroundChecks
+    handoffs: HandoffTarget
+    errors: TaskErrors
