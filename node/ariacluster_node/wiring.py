@@ -51,10 +51,9 @@ from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.scheduler.loop import TaskScheduler
-from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
-from ariacluster_node.storage.incoming_copies import IncomingFolder
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.storage.published_files import PublishedFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
@@ -123,7 +122,7 @@ class Wiring:
         self.me = me
         self.replica = Replica(me.id, adapters.clock)
         self.node_status = NodeStatusTable(self.replica, adapters.clock)
-        self.credentials = CredentialStore(SivCipher(), adapters.cluster_key)
+        self.credentials = CredentialStore(adapters.cluster_key)
         self._create_cluster_services(membership)
         self._create_task_services(permissions)
         self._create_api_services()
@@ -232,7 +231,7 @@ class Wiring:
         self.usage = UsageMeter(replica, clock)
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
         self.copy_scheduler = CopyScheduler(replica, self.node_status, adapters.peer_client)
-        self.copy_downloader = CopyDownloader(adapters.downloader, replica, adapters.peer_client, IncomingFolder)
+        self.copy_downloader = CopyDownloader(adapters.downloader, replica, adapters.peer_client)
         self.worker = self.create_worker()
         self.heartbeats = Heartbeats(
             replica,

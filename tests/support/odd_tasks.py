@@ -28,7 +28,7 @@ from ariacluster_node.state.commands import (
     Start,
     Submit,
 )
-from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.state_machine import ClusterState
 
 SIGNS = (
@@ -55,7 +55,7 @@ class Odd:
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
-        self.secrets = CredentialStore(SivCipher(), lambda: KEY)
+        self.secrets = CredentialStore(lambda: KEY)
 
     def text(self, longest: int = 6) -> str:
         return "".join(self.rng.choices(SIGNS, k=self.rng.randrange(longest + 1)))

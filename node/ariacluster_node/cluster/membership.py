@@ -14,7 +14,7 @@ from ariacluster.messages import message
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.cluster_choice import successor_proof
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.node_state import NodeStateStore
+from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Register
 from ariacluster_node.state.replica import Replica
@@ -45,7 +45,7 @@ class LocalNode:
         membership: Membership | None,
         replica: Replica,
         lan: DiscoveredNodes,
-        state_store: NodeStateStore,
+        node_state: NodeState,
         *,
         current_address: Callable[[], Awaitable[str]] | None = None,
         invited: bool = False,
@@ -59,7 +59,7 @@ class LocalNode:
         """Whether this node is about to move its cluster into another one. It admits nobody then."""
         self._replica = replica
         self._lan = lan
-        self._state_store = state_store
+        self._node_state = node_state
         self._save_lock = asyncio.Lock()
         self._current_address = current_address
         self._invited = invited
@@ -79,7 +79,7 @@ class LocalNode:
     async def save_membership(self, membership: Membership) -> None:
         """Make this node a member of that cluster, also after a restart."""
         async with self._save_lock:
-            await self._state_store.save_membership(membership)
+            await self._node_state.save_membership(membership)
             self.membership = membership
 
     async def _update_membership(self, **changes: Any) -> None:
@@ -88,7 +88,7 @@ class LocalNode:
             assert self.membership is not None
             now = msgspec.structs.replace(self.membership, **changes)
             if now != self.membership:
-                await self._state_store.save_membership(now)
+                await self._node_state.save_membership(now)
                 self.membership = now
 
     async def register(self) -> None:
@@ -104,7 +104,7 @@ class LocalNode:
                 leads = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
                 last_reason = self._log_once(last_reason, leads)
         if self.membership is not None:
-            await self._state_store.record_log(self.membership.cluster_id)
+            await self._node_state.record_log(self.membership.cluster_id)
         while not self._is_registered():
             try:
                 await self._replica.change(Register(self.member))

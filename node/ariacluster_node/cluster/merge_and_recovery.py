@@ -26,7 +26,7 @@ from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.cluster_choice import Join, successor_proof
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.node_state import NodeStateStore, PendingImport
+from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -78,7 +78,7 @@ class ClusterMerge:
         replica: Replica,
         lan: DiscoveredNodes,
         bootstrap: Bootstrap,
-        state_store: NodeStateStore,
+        node_state: NodeState,
         clock: Clock,
         secrets: CredentialStore,
     ) -> None:
@@ -87,7 +87,7 @@ class ClusterMerge:
         self._lan = lan
         self._bootstrap = bootstrap
         self._greeted_at = float("-inf")
-        self._state_store = state_store
+        self._node_state = node_state
         self._clock = clock
         self._secrets = secrets
         self._target: asyncio.Future[Membership] | None = None
@@ -315,17 +315,17 @@ class ClusterMerge:
         left = self._local_node.membership
         assert left is not None
         into = msgspec.structs.replace(into, proof="", former={**left.former, left.cluster_id: left.key})
-        await self._state_store.save_pending_import(await self._export_state(left, into))
+        await self._node_state.save_pending_import(await self._export_state(left, into))
         await self._local_node.save_membership(into)
         self._replica.import_done = False
         self._replica.clear()
-        await self._state_store.tidy(into.cluster_id)
+        await self._node_state.tidy(into.cluster_id)
         log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return this node's state with its secrets encrypted for the new cluster."""
         table = self._replica.table
-        if (before := await self._state_store.pending_import(left.cluster_id)) is not None:
+        if (before := await self._node_state.pending_import(left.cluster_id)) is not None:
             # An earlier import into the cluster that it leaves may not be complete.
             older = await asyncio.to_thread(log_codec.decode_snapshot, before.chunks)
             table = await asyncio.to_thread(_combined, table, older, before.source)
@@ -339,13 +339,13 @@ class ClusterMerge:
     async def import_state(self) -> None:
         """Import the saved state into this cluster, if there is any. This node must be registered."""
         own = self._local_node.membership
-        pending_import = await self._state_store.pending_import(own.cluster_id) if own else None
+        pending_import = await self._node_state.pending_import(own.cluster_id) if own else None
         if pending_import is not None:
             table = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same table, so one import is enough. After a recovery they differ.
             if table.successor is None or not self._replica.table.merged_clusters.get(pending_import.source):
                 await self._import_table(table, pending_import.source)
-            await self._state_store.drop_pending_import()
+            await self._node_state.drop_pending_import()
             log.info("state imported", tasks=len(table.tasks), source=pending_import.source)
         self._replica.import_done = True
         self._merged.set()

@@ -9,7 +9,7 @@ import os
 import secrets
 import shutil
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -31,30 +31,6 @@ class Permission(NamedTuple):
 
     request: str
     servers: tuple[str, ...]
-
-
-class NodeStateStore(Protocol):
-    """The state of this node on its disk, beside the Raft log. Saved data is durable when a call returns. Raises `StartFailed`
-    with the name of the file that it cannot read or write."""
-
-    async def save_membership(self, membership: Membership) -> None:
-        """Save which cluster this node belongs to. A node changes its cluster with this one step."""
-
-    async def record_log(self, cluster_id: str) -> None:
-        """Record that this node has a log of that cluster, before it can become a voter. If the log is missing later, the node
-        refuses to start."""
-
-    async def save_pending_import(self, pending_import: PendingImport) -> None:
-        """Save state to import. It counts once this node is a member of the target cluster."""
-
-    async def pending_import(self, target: str) -> PendingImport | None:
-        """Return the state that is still to be imported into the cluster `target`."""
-
-    async def drop_pending_import(self) -> None:
-        """Delete the state after its import. Idempotent."""
-
-    async def tidy(self, cluster_id: str) -> None:
-        """Delete the data of all clusters except `cluster_id`."""
 
 
 _PRIVATE_FILE = 0o600

@@ -18,7 +18,8 @@ from ariacluster_node.state.locations import holders_of, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
-from ariacluster_node.storage.interface import DownloadStorage, FileStore
+from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.storage.published_files import PublishedFiles
 from ariacluster_node.system.concurrency import WakeEvent
 
 log = structlog.get_logger()
@@ -129,7 +130,7 @@ class CopyScheduler:
 class CopyAudit:
     """Reports the files that were deleted from this node's disk although their task asks for a number of copies."""
 
-    def __init__(self, replica: Replica, store: FileStore, folders: DownloadStorage) -> None:
+    def __init__(self, replica: Replica, store: PublishedFiles, folders: DownloadStorage) -> None:
         self._replica = replica
         self._store = store
         self._folders = folders

@@ -10,7 +10,6 @@ import errno
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -27,7 +26,7 @@ from ariacluster_node.files.task_files import FileContent, TaskFiles
 from ariacluster_node.state.locations import sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import COPY_FAILED, DISK_FULL, IO_ERROR
-from ariacluster_node.storage.interface import IncomingFiles
+from ariacluster_node.storage.incoming_copies import IncomingFolder
 from ariacluster_node.system.concurrency import run_both
 
 log = structlog.get_logger()
@@ -120,7 +119,7 @@ class FileReceiver:
         replica: Replica,
         peers: PeerClient,
         source: str,
-        incoming: IncomingFiles,
+        incoming: IncomingFolder,
         *,
         throttles: tuple[Throttle, ...] = (),
         patient: bool = True,
@@ -295,15 +294,12 @@ class _Copy:
 
 class CopyDownloader:
     """Implement `Downloader`: copy the jobs that have a `source` from other nodes, and pass all others on to `aria2`. Both
-    share the node's speed limit. `incoming` returns the storage for the folder of a job."""
+    share the node's speed limit."""
 
-    def __init__(
-        self, aria2: Downloader, replica: Replica, peers: PeerClient, incoming: Callable[[Path], IncomingFiles]
-    ) -> None:
+    def __init__(self, aria2: Downloader, replica: Replica, peers: PeerClient) -> None:
         self._aria2 = aria2
         self._replica = replica
         self._peers = peers
-        self._incoming = incoming
         self._copies: dict[str, _Copy] = {}
         self._limits = self._aria2_limits = Aria2Limits(slots=1)
         self._aria2_active = 0
@@ -379,7 +375,7 @@ class CopyDownloader:
     def _receiver(self, job: Job) -> FileReceiver:
         limit = int(aria2_option_values.size().normalize(job.options.get("max-download-limit", "0")))
         throttles = (Throttle(lambda: limit), self._throttle)
-        incoming = self._incoming(job.folder)
+        incoming = IncomingFolder(job.folder)
         # A job with links can get its file from the origin instead.
         return FileReceiver(self._replica, self._peers, job.source, incoming, throttles=throttles, patient=not job.urls)
 

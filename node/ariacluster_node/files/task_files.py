@@ -17,7 +17,8 @@ from ariacluster_node.cluster.status import Overview
 from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.serializers import offline_message
-from ariacluster_node.storage.interface import FileStore, FileToZip, OpenFile, PublishedFile
+from ariacluster_node.storage.interface import FileToZip, PublishedFile
+from ariacluster_node.storage.published_files import LocalFile, PublishedFiles
 from ariacluster_node.system.response_budget import fitting
 
 T = TypeVar("T")
@@ -38,7 +39,7 @@ class FileContent(NamedTuple):
     length: int
     modified: int
     etag: str
-    file: OpenFile
+    file: LocalFile
     wait_for: Callable[[int], Awaitable[int]] | None = None
     """Wait until the byte at this offset is there; return how many bytes from the start are. None: all of them."""
     is_changed: bool = False
@@ -69,7 +70,7 @@ class TaskFiles:
     """Files of finished tasks and running downloads. Those of other nodes are read through `request_file`."""
 
     def __init__(
-        self, replica: Replica, overview: Overview, downloader: Downloader, store: FileStore, peers: PeerClient
+        self, replica: Replica, overview: Overview, downloader: Downloader, store: PublishedFiles, peers: PeerClient
     ) -> None:
         self._replica = replica
         self._overview = overview

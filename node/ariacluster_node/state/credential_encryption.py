@@ -8,7 +8,6 @@ import base64
 import binascii
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Protocol
 
 import msgspec
 import structlog
@@ -26,36 +25,26 @@ from ariacluster_node.system import credentials as domain
 log = structlog.get_logger()
 
 
-class SecretCipher(Protocol):
-    """Encryption with a shared key of any length. Quick."""
-
-    def encrypt(self, key: bytes, text: str) -> str:
-        """Encrypt `text` deterministically. The result has only letters, digits, `-` and `_`."""
-
-    def decrypt(self, key: bytes, sealed: str) -> str:
-        """Decrypt `sealed`. `Unavailable` if it is damaged or was encrypted with another key."""
-
-
 KEY_BYTES = 64
 """AES-256 twice: one half authenticates, the other encrypts."""
 
 PURPOSE = b"ariacluster secrets of tasks 1"
 
 
-class SivCipher:
-    """Implement `SecretCipher`."""
+def encrypt_text(key: bytes, text: str) -> str:
+    """Encrypt `text` deterministically with AES-SIV (RFC 5297). The result has only letters, digits, `-` and `_`."""
+    sealed = _cipher(key).encrypt(text.encode() or b"\0", [PURPOSE])
+    return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
 
-    def encrypt(self, key: bytes, text: str) -> str:
-        sealed = _cipher(key).encrypt(text.encode(), [PURPOSE]) if text else _cipher(key).encrypt(b"\0", [PURPOSE])
-        return base64.urlsafe_b64encode(sealed).decode().rstrip("=")
 
-    def decrypt(self, key: bytes, sealed: str) -> str:
-        try:
-            data = base64.b64decode(sealed + "=" * (-len(sealed) % 4), altchars=b"-_", validate=True)
-            text = _cipher(key).decrypt(data, [PURPOSE])
-        except (InvalidTag, binascii.Error, ValueError):
-            raise Unavailable("input.wrong_key") from None
-        return "" if text == b"\0" else text.decode()
+def decrypt_text(key: bytes, sealed: str) -> str:
+    """Reverse `encrypt_text`. Raise `Unavailable` if `sealed` is damaged or was encrypted with another key."""
+    try:
+        data = base64.b64decode(sealed + "=" * (-len(sealed) % 4), altchars=b"-_", validate=True)
+        text = _cipher(key).decrypt(data, [PURPOSE])
+    except (InvalidTag, binascii.Error, ValueError):
+        raise Unavailable("input.wrong_key") from None
+    return "" if text == b"\0" else text.decode()
 
 
 @lru_cache(maxsize=4)
@@ -66,8 +55,7 @@ def _cipher(key: bytes) -> AESSIV:
 class CredentialStore:
     """`key` returns the cluster's key, or None while this node belongs to no cluster."""
 
-    def __init__(self, cipher: SecretCipher, key: Callable[[], bytes | None]) -> None:
-        self._cipher = cipher
+    def __init__(self, key: Callable[[], bytes | None]) -> None:
         self._key = key
 
     def encrypt(self, spec: TaskSpec) -> TaskSpec:
@@ -120,12 +108,12 @@ class CredentialStore:
         return key
 
     def _encrypt_secret(self, key: bytes, secret: str) -> str:
-        return domain.MARK + self._cipher.encrypt(key, secret)
+        return domain.MARK + encrypt_text(key, secret)
 
     def _decrypt_secret(self, key: bytes, secret: str) -> str:
         if not domain.is_encrypted(secret):  # it was stored before it counted as a secret
             return secret
         try:
-            return self._cipher.decrypt(key, secret.removeprefix(domain.MARK))
+            return decrypt_text(key, secret.removeprefix(domain.MARK))
         except Unavailable:
             raise InvalidInput("input.foreign_secret") from None

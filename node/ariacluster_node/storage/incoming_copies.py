@@ -19,13 +19,15 @@ T = TypeVar("T")
 
 
 class IncomingFolder:
-    """Implement `IncomingFiles` for the data folder of a task."""
+    """The files for the `data` folder of one job, by number. They survive a restart. Raises `OSError`."""
 
     def __init__(self, data: Path) -> None:
         self._data = data
         self._folder = data.with_name("incoming")
 
     async def truncate(self, index: int, length: int) -> int:
+        """Create the file if it is missing, cut it to at most `length` bytes, and return its length."""
+
         def work() -> int:
             with self._open(index) as file:
                 return file.truncate(min(length, file.tell()))
@@ -33,6 +35,8 @@ class IncomingFolder:
         return await _write(work)
 
     async def append(self, index: int, data: bytes) -> None:
+        """Add bytes to the file."""
+
         def work() -> None:
             with self._open(index) as file:
                 file.write(data)
@@ -40,10 +44,13 @@ class IncomingFolder:
         await _write(work)
 
     async def digest(self, index: int, algorithm: str, offset: int, length: int) -> str:
+        """See `LocalFile.digest`."""
         with closing(LocalFile(await asyncio.to_thread(open_regular, self._folder, str(index)))) as file:
             return await file.digest(algorithm, offset, length)
 
     async def finish(self, names: Mapping[int, str]) -> None:
+        """Move the files to these paths in the folder of the job. `InvalidInput` if a path leads out of it."""
+
         def work() -> None:
             for index, name in names.items():
                 target = self._data.joinpath(*split_path(name))

@@ -1,13 +1,13 @@
 """The interface of the download folder, and the values that it takes and returns."""
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.task import FileEntry, Result
+from ariacluster.domain.task import Result
 
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,67 +92,6 @@ class FileToZip(NamedTuple):
 
     path: str
     name: str
-
-
-class OpenFile(Protocol):
-    """A file opened for reading. `length` in bytes, `modified` in ns since the epoch."""
-
-    length: int
-    modified: int
-
-    async def read(self, offset: int, length: int) -> bytes:
-        """Return up to `length` bytes, fewer only at the end of the file. `Unavailable` if the disk fails."""
-
-    async def digest(self, algorithm: str, offset: int, length: int) -> str:
-        """Return the digest of these bytes in hex; `algorithm` as in `hashlib`. `Unavailable` if the disk fails."""
-
-    def is_unchanged(self, published: PublishedFile) -> bool:
-        """Return whether length and time are still those of its publication."""
-
-    def close(self) -> None:
-        """Close the file."""
-
-
-class IncomingFiles(Protocol):
-    """The files of one job that arrive from another node, by number. They survive a restart. Raises `OSError`."""
-
-    async def truncate(self, index: int, length: int) -> int:
-        """Create the file if it is missing, cut it to at most `length` bytes, and return its length."""
-
-    async def append(self, index: int, data: bytes) -> None:
-        """Add bytes to the file."""
-
-    async def digest(self, index: int, algorithm: str, offset: int, length: int) -> str:
-        """See `OpenFile.digest`."""
-
-    async def finish(self, names: Mapping[int, str]) -> None:
-        """Move the files to these paths in the folder of the job. `InvalidInput` if a path leads out of it."""
-
-
-class FileStore(Protocol):
-    """Read the files that tasks published on this node, and those of its running downloads.
-
-    Every method raises `Unavailable` if the disk fails. Opening raises `InvalidInput` or `NotFound` if the path leads out of
-    its folder, and `NotFound` if there is no regular file.
-    """
-
-    async def files_of(self, task_id: str) -> list[PublishedFile]:
-        """List the files that the task published here, in the order of its result. Empty if there are none."""
-
-    async def file_of(self, task_id: str, index: int) -> PublishedFile | None:
-        """Return one of those files by its number, from 1, without looking at it on the disk."""
-
-    async def shared_files(self, node: str, files: Sequence[FileEntry]) -> list[PublishedFile]:
-        """Look for files that another node published. Empty unless it shares this download folder."""
-
-    async def open(self, path: str) -> OpenFile:
-        """Open a file in the download folder."""
-
-    async def open_partial(self, task_id: str, path: str) -> OpenFile:
-        """Open a file of a running download; `path` is relative to the folder of its job."""
-
-    async def zip(self, files: Sequence[FileToZip]) -> tuple[int, AsyncIterator[bytes]]:
-        """Return the length of an uncompressed zip archive, and its content, which raises `Unavailable` if a file changes."""
 
 
 class DownloadStorage(Protocol):

@@ -140,7 +140,7 @@ def _remove_empty(root: Path, path: PurePosixPath) -> bool:
 
 
 class LocalFile:
-    """Implement `OpenFile` with a file descriptor, which stays valid when the file is renamed or removed."""
+    """An open file, which stays readable when it is renamed or removed. `length` in bytes, `modified` in ns since the epoch."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -149,6 +149,7 @@ class LocalFile:
         self.modified = found.st_mtime_ns
 
     async def read(self, offset: int, length: int) -> bytes:
+        """Return up to `length` bytes, fewer only at the end of the file. `Unavailable` if the disk fails."""
         # In a thread, not with sendfile: on a slow disk that blocks the event loop, which the whole node needs.
         try:
             return await asyncio.to_thread(os.pread, self._descriptor, length, offset)
@@ -156,6 +157,7 @@ class LocalFile:
             raise Unavailable(message("storage.read_failed", error=error.strerror)) from None
 
     async def digest(self, algorithm: str, offset: int, length: int) -> str:
+        """Return the digest of these bytes in hex; `algorithm` as in `hashlib`. `Unavailable` if the disk fails."""
         hashed, end = hashlib.new(algorithm), offset + length
 
         def add(start: int) -> None:
@@ -167,6 +169,7 @@ class LocalFile:
         return hashed.hexdigest()
 
     def is_unchanged(self, published: PublishedFile) -> bool:
+        """Return whether length and time are still those of its publication."""
         return is_unchanged(self._found, published.length, published.modified)
 
     def close(self) -> None:
@@ -174,7 +177,11 @@ class LocalFile:
 
 
 class PublishedFiles:
-    """Implement `FileStore` for the download folder `root` of the node `node_id`."""
+    """Read the files that the node `node_id` has published in the download folder `root`, and those of its running downloads.
+
+    Every method raises `Unavailable` if the disk fails. Opening raises `InvalidInput` or `NotFound` if the path leads out of
+    its folder, and `NotFound` if there is no regular file.
+    """
 
     def __init__(self, root: Path, node_id: str, files: FileList) -> None:
         self._root = root.absolute()
@@ -182,12 +189,16 @@ class PublishedFiles:
         self._files = files
 
     async def files_of(self, task_id: str) -> list[PublishedFile]:
+        """List the files that the task published here, in the order of its result. Empty if there are none."""
         return await _in_thread(lambda: [self._seen(file) for file in self._files.of(task_id)])
 
     async def file_of(self, task_id: str, index: int) -> PublishedFile | None:
+        """Return one of those files by its number, from 1, without looking at it on the disk."""
         return await _in_thread(lambda: self._files.find(task_id, index))
 
     async def shared_files(self, node: str, files: Sequence[FileEntry]) -> list[PublishedFile]:
+        """Look for files that another node published. Empty unless it shares this download folder."""
+
         def find(file: FileEntry) -> PublishedFile:
             with suppress(OSError, NotFound), closing(LocalFile(open_regular(self._root, file.path))) as found:
                 return PublishedFile(file.path, file.length, found.modified, available=found.length)
@@ -200,12 +211,15 @@ class PublishedFiles:
         return await _in_thread(lambda: [find(file) for file in files] if is_shared() else [])
 
     async def open(self, path: str) -> LocalFile:
+        """Open a file in the download folder."""
         return LocalFile(await _in_thread(lambda: open_regular(self._root, path)))
 
     async def open_partial(self, task_id: str, path: str) -> LocalFile:
+        """Open a file of a running download; `path` is relative to the folder of its job."""
         return LocalFile(await _in_thread(lambda: open_regular(self._staging / task_id / DATA, path)))
 
     async def zip(self, files: Sequence[FileToZip]) -> tuple[int, AsyncIterator[bytes]]:
+        """Return the length of an uncompressed zip archive, and its content, which raises `Unavailable` if a file changes."""
         length, archive = await _in_thread(lambda: self._archive(files))
         return length, _blocks(archive)
 

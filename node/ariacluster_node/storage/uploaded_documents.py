@@ -11,7 +11,6 @@ import re
 import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
 
 import structlog
 from cryptography.exceptions import InvalidTag
@@ -24,44 +23,32 @@ from ariacluster_node.storage.safe_paths import write_durably
 log = structlog.get_logger()
 
 
-class DocumentStore(Protocol):
-    """Uploaded documents on the disk of this node, by SHA-256 (hex). Raises `Unavailable` if the disk fails."""
-
-    async def put(self, digest: str, data: bytes) -> None:
-        """Store a document durably. `InvalidInput` if `digest` does not match."""
-
-    async def get(self, digest: str) -> bytes | None:
-        """Return a document, None if it is missing. A damaged one is deleted and counts as missing."""
-
-    async def list_digests(self) -> set[str]:
-        """Return the digests of all documents."""
-
-    async def remove(self, digest: str) -> None:
-        """Delete a document. Unknown: no-op."""
-
-
 _DIGEST = re.compile("[0-9a-f]{64}")
 
 _PRIVATE_FILE, _PRIVATE_FOLDER = 0o600, 0o700
 
 
 class DocumentFolder:
-    """Implement `DocumentStore`."""
+    """The uploaded documents of this node, by SHA-256 (hex). Raises `Unavailable` if the disk fails."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._key_lock = threading.Lock()
 
     async def put(self, digest: str, data: bytes) -> None:
+        """Store a document durably. `InvalidInput` if `digest` does not match."""
         await asyncio.to_thread(self._put, digest, data)
 
     async def get(self, digest: str) -> bytes | None:
+        """Return a document, None if it is missing. A damaged one is deleted and counts as missing."""
         return await asyncio.to_thread(self._get, digest)
 
     async def list_digests(self) -> set[str]:
+        """Return the digests of all documents."""
         return await asyncio.to_thread(self._known)
 
     async def remove(self, digest: str) -> None:
+        """Delete a document. Unknown: no-op."""
         await asyncio.to_thread(self._path(digest).unlink, True)
 
     def _put(self, digest: str, data: bytes) -> None:

@@ -21,7 +21,7 @@ from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.storage.uploaded_documents import DocumentStore
+from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, holding_thread_slot
 from ariacluster_node.system.credentials import redact_tracker, redact_url
@@ -47,7 +47,7 @@ CHUNK_SIZE = 5_000
 class Documents:
     """The documents on this node and their replication to the others."""
 
-    def __init__(self, replica: Replica, store: DocumentStore, peers: PeerClient, clock: Clock) -> None:
+    def __init__(self, replica: Replica, store: DocumentFolder, peers: PeerClient, clock: Clock) -> None:
         self._replica = replica
         self._store = store
         self._peers = peers

@@ -6,7 +6,7 @@ import pytest
 from ariacluster.domain.errors import InvalidInput, NotReady
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign
-from ariacluster_node.state.credential_encryption import CredentialStore, SivCipher
+from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
 from tests.support.fake_site import FakeSite, SiteNode, until, working
@@ -70,14 +70,14 @@ async def test_aria2_and_origin_receive_decrypted_secrets(site: FakeSite, node: 
 
 async def test_secret_of_another_cluster_is_refused(site: FakeSite, node: SiteNode) -> None:
     plain = node.credentials.decrypt(node.submissions._spec(CREATE))
-    strange = CredentialStore(SivCipher(), lambda: b"another cluster's key")
+    strange = CredentialStore(lambda: b"another cluster's key")
     spec = strange.encrypt(plain)
     with pytest.raises(InvalidInput, match="encrypted for another cluster"):
         node.credentials.decrypt(spec)
     own = msgspec.structs.replace(spec, headers=(), options={}, urls=("http://origin/f",))
     assert node.credentials.decrypt(own) is own
     with pytest.raises(NotReady):
-        CredentialStore(SivCipher(), lambda: None).encrypt(plain)
+        CredentialStore(lambda: None).encrypt(plain)
 
 
 async def test_table_is_encrypted_for_new_cluster(node: SiteNode) -> None:
@@ -86,7 +86,7 @@ async def test_table_is_encrypted_for_new_cluster(node: SiteNode) -> None:
     old, new = node._key() or b"", b"new key" * 4
     there = node.credentials.reencrypt(take(node.replica.table), old, new)
     assert there.tasks[plain.id] is node.replica.table.tasks[plain.id]
-    spec = CredentialStore(SivCipher(), lambda: new).decrypt(there.tasks[task.id].spec)
+    spec = CredentialStore(lambda: new).decrypt(there.tasks[task.id].spec)
     assert spec.urls == (URL,) and spec.headers == ("Cookie: s3cret-cookie",)
     assert there == node.credentials.reencrypt(take(node.replica.table), old, new), (
         "so that all members import the same"

@@ -1,4 +1,4 @@
-"""Files that arrive from another node. `IncomingFiles` has no fake: all tests use a real folder."""
+"""Files that arrive from another node."""
 
 import hashlib
 from pathlib import Path
