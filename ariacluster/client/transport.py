@@ -32,7 +32,6 @@ from ariacluster.domain.errors import (
     Overloaded,
     UnknownOutcome,
 )
-from ariacluster.messages import message
 from ariacluster.protocol import problems, routes
 
 FIRST_RETRY_S = 0.1
@@ -308,7 +307,7 @@ class Transport:
             return self._not_a_node()
         error = problems.error_of(answer.status, answer.body)
         if isinstance(error, MethodNotAllowed):
-            return MethodNotAllowed(message("client.old_node", url=self.url))
+            return MethodNotAllowed("client.old_node", url=self.url)
         return error
 
     def decode(self, answer: Response, kind: type[T]) -> T:
@@ -330,10 +329,10 @@ class Transport:
         return None
 
     def _not_reached(self, why: str) -> NotReached:
-        return NotReached(message("client.unreachable", url=self.url, reason=why))
+        return NotReached("client.unreachable", url=self.url, reason=why)
 
     def _not_a_node(self) -> NotReached:
-        return NotReached(message("client.not_a_node", url=self.url))
+        return NotReached("client.not_a_node", url=self.url)
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:

@@ -14,21 +14,22 @@ MAX_ERROR_CHARS = 300
 
 
 class AriaClusterError(Exception):
-    """An error that a user or a client must see.
+    """An error that a user or a client must see: `Conflict("file_error.changed", name=name)`.
 
-    `code` is stable and meant for programs, `status` is the HTTP status, `detail` is one or two sentences for the user.
-    `message`: the same as a code with values (see `messages`); plain English only for logs and terminals.
-    `field`: dotted path of the invalid input, if any. `task`: id of the task concerned, where the caller cannot know
-    it.
+    The arguments are a code from `lang/en.json` with its values, or a finished message that is passed on.
+
+    `code` is stable and meant for programs, `status` is the HTTP status. Each client shows `message` in its user's
+    language; `detail` is the same in English. `field`: dotted path of the invalid input, if any. `task`: id of the task
+    concerned, where the caller cannot know it. These two are not values of the message.
     """
 
     code: ClassVar[str] = "internal"
     status: ClassVar[int] = 500
     title: ClassVar[str] = "Internal error"
 
-    def __init__(self, detail: str, *, field: str | None = None, task: str | None = None) -> None:
-        self.message = detail
-        self.detail = to_text(detail)
+    def __init__(self, text: str, /, *, field: str | None = None, task: str | None = None, **values: object) -> None:
+        self.message = message(text, **values)
+        self.detail = to_text(self.message)
         super().__init__(self.detail)
         self.field = field
         self.task = task

@@ -14,7 +14,6 @@ from ariacluster.domain.error_pages import is_binary
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.url_parser import decoded, lower, split
-from ariacluster.messages import message
 
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
@@ -63,9 +62,9 @@ def split_path(path: str, field: str = "files") -> tuple[str, ...]:
     except UnicodeEncodeError:
         raise InvalidInput("storage.path_encoding", field=field) from None
     if {"", ".", ".."} & set(parts) or "\0" in path or parts[0] == STAGING:
-        raise InvalidInput(message("storage.path_outside", path=repr(path[:200])), field=field)
+        raise InvalidInput("storage.path_outside", path=repr(path[:200]), field=field)
     if max(lengths) > MAX_NAME_BYTES or len(parts) > MAX_PATH_DEPTH or len(path.encode()) > MAX_PATH_BYTES:
-        raise InvalidInput(message("storage.long_path", path=repr(path[:80])), field=field)
+        raise InvalidInput("storage.long_path", path=repr(path[:80]), field=field)
     return parts
 
 

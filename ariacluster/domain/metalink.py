@@ -273,4 +273,4 @@ def _path(name: str) -> str:
 
 
 def _invalid(reason: str) -> InvalidInput:
-    return InvalidInput(message("metalink.invalid", reason=reason), field="metalink")
+    return InvalidInput("metalink.invalid", reason=reason, field="metalink")

@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import ClusterSettings, SlowMode
-from ariacluster.messages import message
 
 DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 DAY_MINUTES = 24 * 60
@@ -42,7 +41,7 @@ def parse_hours(text: str) -> list[Span]:
         first, last = (found[1] or "mon", found[2] or found[1] or "sun") if found else ("", "")
         begin, end = (int(found[i]) * 60 + int(found[i + 1]) for i in (3, 5)) if found else (0, 0)
         if first not in DAYS or last not in DAYS or begin >= DAY_MINUTES or end > DAY_MINUTES or begin == end:
-            raise InvalidInput(message("input.hours", text=part, days=DAYS), field="slow_hours")
+            raise InvalidInput("input.hours", text=part, days=DAYS, field="slow_hours")
         start, more_days = DAYS.index(first), (DAYS.index(last) - DAYS.index(first)) % 7
         length = (end - begin) % DAY_MINUTES or DAY_MINUTES
         spans += [Span(day * DAY_MINUTES + begin, length) for day in range(start, start + more_days + 1)]

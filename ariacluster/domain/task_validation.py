@@ -21,7 +21,6 @@ from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import Copies, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, lower, split
-from ariacluster.messages import message
 
 SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
 MAX_URLS = 64
@@ -103,7 +102,7 @@ def validate_task(
     if "tags" in given:
         preferred |= _tags(given.pop("tags"), "options.tags")
     if max_attempts is not None and not 1 <= max_attempts <= MAX_ATTEMPTS:
-        raise InvalidInput(message("input.range", least=1, most=MAX_ATTEMPTS), field="max_attempts")
+        raise InvalidInput("input.range", least=1, most=MAX_ATTEMPTS, field="max_attempts")
     if not_before < 0:
         raise InvalidInput("input.time", field="not_before")
     if not_before > (now or LAST_MS) + MAX_AHEAD_MS:
@@ -113,7 +112,7 @@ def validate_task(
     if deliver_to is not None and (len(deliver_to) > MAX_TAG_CHARS or _CONTROL.search(deliver_to)):
         raise InvalidInput("input.target", field="deliver_to")
     if isinstance(copies, int) and not 1 <= copies <= MAX_COPIES:
-        raise InvalidInput(message("input.copies", most=MAX_COPIES), field="copies")
+        raise InvalidInput("input.copies", most=MAX_COPIES, field="copies")
     spec = TaskSpec(
         urls=_urls(urls),
         out=None if out is None else _name(out, f"{out_field}out"),
@@ -170,7 +169,7 @@ def check_row(task_id: str, spec: TaskSpec) -> None:
 def validate_size(spec: TaskSpec) -> None:
     """Raise `InvalidInput` if the task is too large for a log entry."""
     if spec_size(spec) > MAX_SPEC_BYTES:
-        raise InvalidInput(message("input.too_large", size=MAX_SPEC_BYTES // 1024), field="urls")
+        raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
 
 
 def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
@@ -189,7 +188,7 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
     if not urls:
         raise InvalidInput("input.no_url", field="url")
     if len(urls) > MAX_URLS:
-        raise InvalidInput(message("input.mirrors", n=len(urls), most=MAX_URLS), field="urls")
+        raise InvalidInput("input.mirrors", n=len(urls), most=MAX_URLS, field="urls")
     kinds = set()
     for position, url in enumerate(urls):
         field = "url" if len(urls) == 1 else f"urls[{position}]"
@@ -202,7 +201,7 @@ def _urls(urls: Sequence[str]) -> tuple[str, ...]:
 def _cleaned(urls: Sequence[str]) -> list[str]:
     if len(urls) > MAX_URLS or sum(map(len, urls)) > MAX_RAW_CHARS:
         _urls(urls)  # raises the more helpful error, if there is one
-        raise InvalidInput(message("input.too_large", size=MAX_SPEC_BYTES // 1024), field="urls")
+        raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
     return [_fit_magnet(clean_link(url)) for url in urls]
 
 
@@ -223,7 +222,7 @@ def _fit_magnet(url: str) -> str:
 def _url(url: str, field: str) -> str:
     """Return the scheme. Raise `InvalidInput` if aria2 cannot download the URL."""
     if len(url) > MAX_URL_CHARS:
-        raise InvalidInput(message("input.long_url", n=len(url), most=MAX_URL_CHARS), field=field)
+        raise InvalidInput("input.long_url", n=len(url), most=MAX_URL_CHARS, field=field)
     if plain := _PLAIN.fullmatch(url):
         return plain[1]
     if " " in url or _CONTROL.search(url):
@@ -233,7 +232,7 @@ def _url(url: str, field: str) -> str:
     parts = split(url)
     if parts.scheme not in SCHEMES:
         code = "input.unknown_scheme" if parts.scheme else "input.no_scheme"
-        raise InvalidInput(message(code, scheme=parts.scheme, schemes=", ".join(SCHEMES)), field=field)
+        raise InvalidInput(code, scheme=parts.scheme, schemes=", ".join(SCHEMES), field=field)
     if parts.scheme == "magnet":
         if not info_hash_of(url):
             if any(lower(topic).startswith("urn:btmh:") for topic in fields(parts.query, "xt")):
@@ -272,9 +271,9 @@ def _name(out: str, field: str) -> str:
     if not out or out in (".", "..") or "/" in out or "\\" in out or not _printable(out) or drive:
         raise InvalidInput("input.file_name", field=field)
     if len(out.encode()) > MAX_NAME_BYTES:
-        raise InvalidInput(message("input.long_name", most=MAX_NAME_BYTES), field=field)
+        raise InvalidInput("input.long_name", most=MAX_NAME_BYTES, field=field)
     if out.startswith(RESERVED):
-        raise InvalidInput(message("input.reserved_name", prefix=RESERVED), field=field)
+        raise InvalidInput("input.reserved_name", prefix=RESERVED, field=field)
     return out
 
 
@@ -283,7 +282,7 @@ def _folder(path: str, field: str) -> str:
     if not path:
         return ""
     if len(path) > MAX_PATH_CHARS:
-        raise InvalidInput(message("input.long_folder", most=MAX_PATH_CHARS), field=field)
+        raise InvalidInput("input.long_folder", most=MAX_PATH_CHARS, field=field)
     if "\\" in path or (path and not _printable(path)):
         raise InvalidInput("input.folder_characters", field=field)
     pure = PurePosixPath(path)
@@ -300,7 +299,7 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
     for key, value in options.items():
         field = f"options.{key}"
         if key in REFUSED:
-            raise InvalidInput(message("input.option_refused", reason=REFUSED[key]), field=field)
+            raise InvalidInput("input.option_refused", reason=REFUSED[key], field=field)
         if key not in ALLOWED:
             raise InvalidInput("input.unknown_option", field=field)
         if isinstance(value, bool):
@@ -311,7 +310,7 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
             raise InvalidInput("input.large_number", field=field)
         text = str(value)
         if len(text) > MAX_OPTION_CHARS or _CONTROL.search(text):
-            raise InvalidInput(message("input.single_line", most=MAX_OPTION_CHARS), field=field)
+            raise InvalidInput("input.single_line", most=MAX_OPTION_CHARS, field=field)
         if key == aria2_options.SELECT_FILE:
             aria2_options.parse_ranges(text)
         _check_option_value(key, text, field)
@@ -331,12 +330,12 @@ def _check_option_value(key: str, text: str, field: str) -> None:
     try:
         known.normalize(text)
     except ValueError:
-        raise InvalidInput(message("input.expected", expected=known.expected), field=field) from None
+        raise InvalidInput("input.expected", expected=known.expected, field=field) from None
 
 
 def _headers(headers: Sequence[str]) -> tuple[str, ...]:
     if len(headers) > MAX_HEADERS:
-        raise InvalidInput(message("input.many_headers", most=MAX_HEADERS), field="headers")
+        raise InvalidInput("input.many_headers", most=MAX_HEADERS, field="headers")
     for position, header in enumerate(headers):
         if len(header) > MAX_HEADER_CHARS or not _HEADER.fullmatch(header):
             raise InvalidInput("input.header", field=f"headers[{position}]")
@@ -359,7 +358,7 @@ def _checksum(checksum: str, urls: Sequence[str]) -> str:
     kind, _, digest = checksum.strip().lower().partition("=")
     kind = re.sub(r"^sha(\d)", r"sha-\1", kind)
     if DIGESTS.get(kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
-        raise InvalidInput(message("input.checksum", types=", ".join(DIGESTS)), field="checksum")
+        raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
     if any(map(is_document, urls)):
         # aria2 would compare it with the document, not with the downloaded files.
         raise InvalidInput("input.own_checksums", field="checksum")
@@ -371,17 +370,14 @@ def _priority(name: str) -> Priority:
         return Priority[name.upper()]
     except KeyError:
         known = ", ".join(priority.name.lower() for priority in Priority)
-        raise InvalidInput(message("input.priority", name=repr(name), valid=known), field="priority") from None
+        raise InvalidInput("input.priority", name=repr(name), valid=known, field="priority") from None
 
 
 def _tags(tags: Any, field: str) -> dict[str, str]:
     if not isinstance(tags, Mapping) or len(tags) > MAX_TAGS:
-        raise InvalidInput(message("input.tags", most=MAX_TAGS), field=field)
+        raise InvalidInput("input.tags", most=MAX_TAGS, field=field)
     for key, value in tags.items():
         is_valid = isinstance(key, str) and isinstance(value, str) and key and "=" not in key
         if not is_valid or max(len(key), len(value)) > MAX_TAG_CHARS or _CONTROL.search(key + value):
-            raise InvalidInput(
-                message("input.tag", most=MAX_TAG_CHARS),
-                field=f"{field}.{key}",
-            )
+            raise InvalidInput("input.tag", most=MAX_TAG_CHARS, field=f"{field}.{key}")
     return dict(tags)

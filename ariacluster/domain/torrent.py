@@ -197,7 +197,7 @@ def _path(values: list[Value], field: str) -> str:
 
 
 def _invalid(reason: str) -> InvalidInput:
-    return InvalidInput(message("torrent.invalid", reason=reason), field="torrent")
+    return InvalidInput("torrent.invalid", reason=reason, field="torrent")
 
 
 class Bencode:

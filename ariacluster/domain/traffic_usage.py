@@ -10,7 +10,6 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
-from ariacluster.messages import message
 from ariacluster.units import parse_size
 
 MAX_DAYS = 366
@@ -88,7 +87,7 @@ def parse_caps(text: str) -> dict[str, int]:
         name, _, size = part.rpartition("=")
         uplink, cap = name.strip() or DEFAULT_UPLINK, parse_size(size.strip())
         if cap is None or uplink in caps:  # `1,5 TB` names the default uplink twice
-            raise InvalidInput(message("input.data_cap", text=text), field="data_cap")
+            raise InvalidInput("input.data_cap", text=text, field="data_cap")
         caps[uplink] = cap
     return caps
 

@@ -49,7 +49,7 @@ def parse(text: str) -> Network:
     try:
         return ipaddress.ip_network(text.strip(), strict=False)
     except ValueError:
-        raise InvalidInput(message("input.network", text=repr(text))) from None
+        raise InvalidInput("input.network", text=repr(text)) from None
 
 
 def ip_of(text: str) -> Ip | None:

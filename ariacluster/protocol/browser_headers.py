@@ -11,7 +11,6 @@ from urllib.parse import quote
 
 from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.domain.file_names import name_from_header, portable_name
-from ariacluster.messages import message
 
 _BASE_POLICY = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'"
 
@@ -77,7 +76,7 @@ def relayed_file_headers(status: int, headers: Mapping[str, str], name: str = ""
     Raises `Unavailable` if the response is not a file, for example a redirect.
     """
     if status not in FILE_STATUSES:
-        raise Unavailable(message("client.status", status=status))
+        raise Unavailable("client.status", status=status)
     theirs = {key.title(): value for key, value in headers.items()}
     name = name or name_from_header(theirs.get("Content-Disposition", "")[:2048].encode(errors="replace"))
     kept = {

@@ -100,7 +100,7 @@ def read(text: str, limit: int | None = None) -> ParsedInput:
         if not line or line.isspace() or line.lstrip().startswith("#"):
             continue
         if limit is not None and len(entries) + len(problems) > limit:
-            raise InvalidInput(message("input.long_list", most=limit), field="text")
+            raise InvalidInput("input.long_list", most=limit, field="text")
         if len(line) > MAX_LINE_CHARS:
             problems.append(LineError(number, message("input.long_line", line=number)))
         elif _is_option(line, is_first=not entries):

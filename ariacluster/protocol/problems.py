@@ -3,7 +3,7 @@
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable, by_code
-from ariacluster.messages import message, parse
+from ariacluster.messages import parse
 
 CONTENT_TYPE = "application/problem+json"
 
@@ -42,7 +42,7 @@ def error_of(status: int, body: bytes) -> AriaClusterError:
     try:
         problem = msgspec.json.decode(body, type=Problem)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return AriaClusterError(message("client.status", status=status))
+        return AriaClusterError("client.status", status=status)
     return error_from(problem)
 
 

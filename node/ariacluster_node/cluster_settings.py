@@ -19,7 +19,6 @@ from ariacluster.domain.settings import (
 )
 from ariacluster.domain.speed_limit import parse_hours
 from ariacluster.domain.traffic_usage import parse_caps
-from ariacluster.messages import message
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import find_zone
 from ariacluster_node.events.history_query import parse_kind
@@ -78,12 +77,14 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, secrets: Credentia
     for name in patch.__struct_fields__:
         if (value := getattr(patch, name)) is not msgspec.UNSET:
             if isinstance(value, str) and len(value) > MAX_TEXT_CHARS:
-                raise InvalidInput(message("input.long_text", n=MAX_TEXT_CHARS), field=name)
+                raise InvalidInput("input.long_text", n=MAX_TEXT_CHARS, field=name)
             fields[name] = getattr(DEFAULTS, name) if value is None else read[name](value) if name in read else value
     changed = msgspec.structs.replace(settings, **fields)
     if changed.retry_delay > changed.max_retry_delay:
         raise InvalidInput(
-            message("input.retry_delay", seconds=f"{changed.retry_delay:g}", most=f"{changed.max_retry_delay:g}"),
+            "input.retry_delay",
+            seconds=f"{changed.retry_delay:g}",
+            most=f"{changed.max_retry_delay:g}",
             field="max_retry_delay" if patch.retry_delay is msgspec.UNSET else "retry_delay",
         )
     return changed
@@ -94,16 +95,14 @@ def _strategy(name: str) -> Strategy:
         return Strategy(name)
     except ValueError:
         known = ", ".join(strategy.value for strategy in Strategy)
-        raise InvalidInput(message("input.strategy", name=repr(name), valid=known), field="strategy") from None
+        raise InvalidInput("input.strategy", name=repr(name), valid=known, field="strategy") from None
 
 
 def _slow_mode(mode: str) -> SlowMode:
     try:
         return SlowMode(mode)
     except ValueError:
-        raise InvalidInput(
-            message("input.mode", name=repr(mode), valid=", ".join(SlowMode)), field="slow_mode"
-        ) from None
+        raise InvalidInput("input.mode", name=repr(mode), valid=", ".join(SlowMode), field="slow_mode") from None
 
 
 def _slow_hours(text: str) -> str:
@@ -118,7 +117,7 @@ def _data_cap(text: str) -> str:
 
 def _time_zone(name: str) -> str:
     if name and find_zone(name) is None:
-        raise InvalidInput(message("input.time_zone", text=name), field="time_zone")
+        raise InvalidInput("input.time_zone", text=name, field="time_zone")
     return name
 
 
@@ -130,7 +129,7 @@ def _notify(text: str, known: list[str], secrets: CredentialStore) -> str:
         targets[url] = secrets.encrypt_url(url)
     chosen = dict.fromkeys(targets[url] for url in text.split())
     if len(chosen) > MAX_TARGETS:
-        raise InvalidInput(message("input.notify_many", n=MAX_TARGETS), field="notify")
+        raise InvalidInput("input.notify_many", n=MAX_TARGETS, field="notify")
     return " ".join(chosen)
 
 
@@ -147,10 +146,7 @@ def _merged(limits: Mapping[str, int], changes: Mapping[str, int | None]) -> dic
         else:
             merged[key] = limit
     if len(merged) > MAX_ORIGINS:
-        raise InvalidInput(
-            message("input.many_servers", most=MAX_ORIGINS),
-            field="origin_limits",
-        )
+        raise InvalidInput("input.many_servers", most=MAX_ORIGINS, field="origin_limits")
     return dict(sorted(merged.items()))
 
 

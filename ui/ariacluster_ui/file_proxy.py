@@ -11,7 +11,6 @@ from starlette.types import Receive, Scope, Send
 
 from ariacluster.client.transport import Stream
 from ariacluster.domain.errors import AriaClusterError, NotFound
-from ariacluster.messages import message
 from ariacluster.protocol.browser_headers import full_task_id, relayed_file_headers, relayed_request_headers
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.store import Store
@@ -26,7 +25,7 @@ def add_routes(store: Store) -> None:
         found = re.fullmatch(r"([^/]*)(?:/([0-9]{1,8})|\.zip)", path)
         try:
             if found is None:
-                raise NotFound(message("request.path", path=f"{FILES_URL}/{path}"))
+                raise NotFound("request.path", path=f"{FILES_URL}/{path}")
             task = full_task_id(found[1])
         except NotFound as error:
             return _error_response(error)

@@ -8,7 +8,6 @@ import structlog
 from aiohttp import web
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
-from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import cluster, health, history, limits, nodes, openapi, peers, settings, tasks
@@ -92,13 +91,13 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     except AriaClusterError as error:
         return error_response(error)
     except web.HTTPRequestEntityTooLarge:
-        return error_response(PayloadTooLarge(message("request.too_large", most=MAX_BODY)))
+        return error_response(PayloadTooLarge("request.too_large", most=MAX_BODY))
     except web.HTTPNotFound:
-        return error_response(NotFound(message("request.path", path=request.path)))
+        return error_response(NotFound("request.path", path=request.path))
     except web.HTTPMethodNotAllowed as error:
         allowed = ", ".join(sorted(error.allowed_methods))
         response = error_response(
-            MethodNotAllowed(message("request.method", path=request.path, method=request.method, allowed=allowed))
+            MethodNotAllowed("request.method", path=request.path, method=request.method, allowed=allowed)
         )
         response.headers["Allow"] = allowed
         return response

@@ -3,7 +3,6 @@
 from aiohttp import web
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
-from ariacluster.messages import message
 from ariacluster.protocol import requests, resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import MergeRequest, RecoverRequest, TransferRequest
@@ -33,7 +32,7 @@ async def show(request: web.Request) -> web.Response:
 )
 async def join(_: web.Request) -> web.Response:
     """Refuse: a running node already belongs to a cluster."""
-    raise Conflict(message("cluster.already_joined", path=paths.CLUSTER_MERGE))
+    raise Conflict("cluster.already_joined", path=paths.CLUSTER_MERGE)
 
 
 @routes.operation(
@@ -93,8 +92,7 @@ async def recover(request: web.Request) -> web.Response:
     plan = services.overview.recovery()
     if confirm != plan.confirm:
         raise InvalidInput(
-            message("cluster.wrong_confirmation", path=paths.CLUSTER_RECOVER, id=repr(plan.confirm)),
-            field="confirm",
+            "cluster.wrong_confirmation", path=paths.CLUSTER_RECOVER, id=repr(plan.confirm), field="confirm"
         )
     await services.cluster_merge.recover()
     return json_response(services.overview.cluster())

@@ -8,7 +8,6 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, NotReady, Overloaded
-from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
 from ariacluster_node.api import limits
@@ -145,9 +144,9 @@ def _parse_watch(text: str) -> Watch:
     try:
         watch = msgspec.json.decode(text, type=Watch)
     except (msgspec.MsgspecError, UnicodeError) as error:
-        raise InvalidInput(message("request.watch", error=error)) from None
+        raise InvalidInput("request.watch", error=error) from None
     if not 0 <= watch.top <= MAX_TOP:
-        raise InvalidInput(message("input.range", least=0, most=MAX_TOP), field="top")
+        raise InvalidInput("input.range", least=0, most=MAX_TOP, field="top")
     return watch
 
 
@@ -161,13 +160,13 @@ def _parse_topics(text: str | None) -> list[str]:
     topics = list(TOPICS) if text is None else split_commas(text)
     for topic in topics:
         if topic not in TOPICS:
-            raise InvalidInput(message("request.topic", name=repr(topic), valid=", ".join(TOPICS)), field="topics")
+            raise InvalidInput("request.topic", name=repr(topic), valid=", ".join(TOPICS), field="topics")
     return topics
 
 
 def _check_ids(ids: Sequence[str]) -> list[str]:
     if len(ids) > paths.MAX_WATCHED:
-        raise InvalidInput(message("request.many_watched", most=paths.MAX_WATCHED), field="watch")
+        raise InvalidInput("request.many_watched", most=paths.MAX_WATCHED, field="watch")
     return [task_id.lower() for task_id in ids]
 
 

@@ -162,7 +162,7 @@ def int_param(request: web.Request, name: str, *, default: int, minimum: int, ma
     if text is None:
         return default
     if not text.isascii() or not text.isdigit() or len(text) > 19 or not minimum <= int(text) <= maximum:
-        raise InvalidInput(message("input.range", least=minimum, most=maximum), field=name)
+        raise InvalidInput("input.range", least=minimum, most=maximum, field=name)
     return int(text)
 
 
@@ -193,7 +193,7 @@ async def _read_json(request: web.Request, max_bytes: int) -> bytes:
         raise UnsupportedMediaType("request.content_type")
     body = await read_body(request, max_bytes)
     if has_too_many_values(body):
-        raise PayloadTooLarge(message("request.many_values", most=MAX_VALUES))
+        raise PayloadTooLarge("request.many_values", most=MAX_VALUES)
     return body
 
 
@@ -205,7 +205,7 @@ def _decode(body: bytes, body_type: type[T]) -> T:
     except RecursionError:
         raise InvalidInput("request.nested") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise InvalidInput(message("request.invalid_json", error=error)) from None
+        raise InvalidInput("request.invalid_json", error=error) from None
 
 
 def has_too_many_values(body: bytes) -> bool:
@@ -219,7 +219,7 @@ def count_values(body: bytes) -> int:
 
 
 async def read_body(request: web.Request, max_bytes: int) -> bytes:
-    too_large = PayloadTooLarge(message("request.too_large", most=max_bytes))
+    too_large = PayloadTooLarge("request.too_large", most=max_bytes)
     if (request.content_length or 0) > max_bytes:
         raise too_large
     body = bytearray()
@@ -231,7 +231,7 @@ async def read_body(request: web.Request, max_bytes: int) -> bytes:
                 if len(body) > max_bytes:
                     raise too_large
     except TimeoutError:
-        raise RequestTimeout(message("request.timeout", seconds=f"{BODY_TIMEOUT_S:.0f}")) from None
+        raise RequestTimeout("request.timeout", seconds=f"{BODY_TIMEOUT_S:.0f}") from None
     return bytes(body)
 
 
@@ -242,5 +242,5 @@ def _validation_error(text: str) -> InvalidInput:
     prefix = "unknown field `"
     if prefix in detail:
         name = detail.split(prefix)[1].strip("`")
-        return InvalidInput(message("request.field", name=repr(name)), field=".".join(filter(None, (field, name))))
-    return InvalidInput(message("request.value", error=detail), field=field)
+        return InvalidInput("request.field", name=repr(name), field=".".join(filter(None, (field, name))))
+    return InvalidInput("request.value", error=detail, field=field)

@@ -7,7 +7,7 @@ import structlog
 from aiohttp import web
 
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, UnsupportedMediaType
-from ariacluster.messages import message, to_text
+from ariacluster.messages import to_text
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
@@ -51,7 +51,7 @@ class RequestGuard:
         # A connection that the client has already closed has no address, and may have come to either port.
         address = request.get_extra_info("sockname")
         if self._rpc_port and not is_rpc and (not address or address[1] == self._rpc_port):
-            raise NotFound(message("request.path", path=request.path))
+            raise NotFound("request.path", path=request.path)
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
         host = self._host(request)
@@ -79,8 +79,5 @@ class RequestGuard:
             raise InvalidInput("request.several_hosts", field="Host")
         if hosts[0] not in self._hosts:
             name = host_check.strip_port(hosts[0])[:80]
-            raise Forbidden(
-                message("request.host", name=repr(name)),
-                field="Host",
-            )
+            raise Forbidden("request.host", name=repr(name), field="Host")
         return hosts[0]

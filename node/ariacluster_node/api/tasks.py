@@ -7,7 +7,6 @@ from aiohttp import web
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotFound, TaskNotFound, Unavailable
 from ariacluster.domain.file_types import FILE_TYPES
 from ariacluster.domain.task import MAX_TEXT
-from ariacluster.messages import message
 from ariacluster.protocol import requests, resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
@@ -344,5 +343,5 @@ def _is_from_owner(request: web.Request) -> bool:
 def _idempotency_key(request: web.Request) -> str | None:
     key = request.headers.get(paths.IDEMPOTENCY_KEY)
     if key is not None and not (1 <= len(key) <= MAX_KEY_CHARS and key.isascii() and key.isprintable()):
-        raise InvalidInput(message("request.key", most=MAX_KEY_CHARS), field=paths.IDEMPOTENCY_KEY)
+        raise InvalidInput("request.key", most=MAX_KEY_CHARS, field=paths.IDEMPOTENCY_KEY)
     return key

@@ -13,7 +13,6 @@ from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit
 from ariacluster.domain.metalink import read_metalink, rewrite
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent
-from ariacluster.messages import message
 
 GZIP = b"\x1f\x8b"
 
@@ -105,5 +104,5 @@ def decompress(kind: str, data: bytes) -> bytes:
     except zlib.error:
         raise InvalidInput("document.gzip", field=kind) from None
     if reader.unconsumed_tail:
-        raise PayloadTooLarge(message("document.too_large", most=MAX_DOCUMENT), field=kind)
+        raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT, field=kind)
     return decompressed

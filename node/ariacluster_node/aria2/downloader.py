@@ -13,7 +13,6 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
 from ariacluster.domain.url_parser import split
-from ariacluster.messages import message
 from ariacluster_node.aria2 import parallel_connections, torrent_padding, workarounds
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
@@ -137,7 +136,7 @@ class Aria2Downloader:
             for job, answer in zip(batch, answers, strict=True):
                 if isinstance(answer, Refused):
                     self._jobs.pop(job.gid, None)
-                    known[job.gid] = InvalidInput(message("engine.download_refused", reason=answer.message))
+                    known[job.gid] = InvalidInput("engine.download_refused", reason=answer.message)
         return [error or known.get(job.gid) for job, error in zip(jobs, errors, strict=True)]
 
     async def _add_jobs(self, jobs: Sequence[Aria2Job]) -> list[Any]:
@@ -445,7 +444,7 @@ async def _limit(rpc: Rpc, limits: Aria2Limits) -> None:
     try:
         await rpc.call("aria2.changeGlobalOption", global_options(limits))
     except Refused as refused:
-        raise Unavailable(message("engine.limits_refused", reason=refused.message)) from None
+        raise Unavailable("engine.limits_refused", reason=refused.message) from None
 
 
 def _host_of(job: Job) -> str:
@@ -460,12 +459,12 @@ def _removal(entry: Entry) -> Call:
 
 
 def _removal_timed_out(gid: str) -> Unavailable:
-    return Unavailable(message("engine.not_removed", gid=gid))
+    return Unavailable("engine.not_removed", gid=gid)
 
 
 def _value(answer: Any) -> Any:
     if isinstance(answer, Refused):
-        raise Unavailable(message("engine.list_refused", reason=answer.message))
+        raise Unavailable("engine.list_refused", reason=answer.message)
     return answer
 
 

@@ -117,7 +117,7 @@ def saved_metalink(job: Aria2Job) -> Aria2Job:
         data = file.read(MAX_DOCUMENT + 1)
     path.unlink()
     if len(data) > MAX_DOCUMENT:
-        raise PayloadTooLarge(message("document.too_large", most=MAX_DOCUMENT))
+        raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT)
     document = file_of("metalink", decompress("metalink", data), job.options)
     return msgspec.structs.replace(job, urls=(), document=document, out=None, save_metalink=False)
 
@@ -143,7 +143,7 @@ def torrent_behind_url(job: Aria2Job) -> Aria2Job | None:
     path, named = files[0].path, files[0].name.endswith(".torrent")
     if files[0].stat().st_size > MAX_DOCUMENT:
         if named:
-            raise InvalidInput(message("document.too_large", most=MAX_DOCUMENT))
+            raise InvalidInput("document.too_large", most=MAX_DOCUMENT)
         return None
     with open(path, "rb", buffering=0) as file:
         data = file.read(_HEAD_BYTES)

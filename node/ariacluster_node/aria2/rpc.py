@@ -12,7 +12,6 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import host_port
-from ariacluster.messages import message
 
 log = structlog.get_logger()
 
@@ -146,7 +145,7 @@ class Rpc:
             ) as response:
                 answer = _decode(await response.read())
         except TimeoutError:
-            raise Unavailable(message("engine.upload_timeout", seconds=f"{UPLOAD_S:g}")) from None
+            raise Unavailable("engine.upload_timeout", seconds=f"{UPLOAD_S:g}") from None
         except (aiohttp.ClientError, ConnectionError, msgspec.MsgspecError):
             raise Unavailable(DOWN) from None
         return Refused(answer.error.code, answer.error.message) if answer.error else answer.result
@@ -170,7 +169,7 @@ class Rpc:
                 await self._socket.send_str(msgspec.json.encode(request).decode())
                 return await answer
         except TimeoutError:
-            raise Unavailable(message("engine.timeout", seconds=f"{timeout:g}")) from None
+            raise Unavailable("engine.timeout", seconds=f"{timeout:g}") from None
         except (aiohttp.ClientError, ConnectionError):
             raise Unavailable(DOWN) from None
         finally:

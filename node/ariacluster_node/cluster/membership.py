@@ -10,7 +10,6 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import Member, host_port
-from ariacluster.messages import message
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.cluster_choice import successor_proof
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -143,20 +142,15 @@ class LocalNode:
         if self.membership is None:
             raise NotReady("cluster.not_joined")
         if join_request.cluster_name != self.cluster_name:
-            raise Conflict(
-                message("join.other_name", name=self.cluster_name),
-                field="cluster_name",
-            )
+            raise Conflict("join.other_name", name=self.cluster_name, field="cluster_name")
         if self.leaving or self._replica.table.successor is not None:
             raise NotReady("cluster.merging")
         if join_request.command_version < self._replica.table.command_version:
             raise Conflict(
-                message(
-                    "join.too_old",
-                    version=join_request.version,
-                    node=join_request.node_name,
-                    needed=self._replica.table.command_version,
-                ),
+                "join.too_old",
+                version=join_request.version,
+                node=join_request.node_name,
+                needed=self._replica.table.command_version,
                 field="version",
             )
         here = join_request.from_cluster and join_request.from_cluster in {
@@ -173,13 +167,10 @@ class LocalNode:
         if self._is_known_id(join_request.node_id) and not here:
             # Members remember their cluster and don't ask. This node has a copy of a member's data folder, or has lost
             # its log and with it its votes.
-            raise Conflict(
-                message("join.duplicate_id", id=join_request.node_id),
-                field="node_id",
-            )
+            raise Conflict("join.duplicate_id", id=join_request.node_id, field="node_id")
         if self.membership.single_node:  # save that it no longer is, before the other node gets the key
             if better := cluster_choice.cluster_to_join(self.announcement(), self._lan.nodes()):
-                raise NotReady(message("join.redirect", node=better.nodes[0].node_name))
+                raise NotReady("join.redirect", node=better.nodes[0].node_name)
             await self._update_membership(single_node=False)
         key = self.membership.former.get(join_request.from_cluster)
         return msgspec.structs.replace(

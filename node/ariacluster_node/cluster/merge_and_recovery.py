@@ -20,7 +20,6 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
-from ariacluster.messages import message
 from ariacluster_node.cluster import cluster_choice as rules
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.cluster_choice import Join, successor_proof
@@ -255,13 +254,10 @@ class ClusterMerge:
         `Conflict`."""
         found = [nodes for nodes in self.other_clusters() if nodes[0].cluster_id.startswith(into)]
         if not found:
-            raise NotFound(
-                message("merge.not_found", name=repr(self._local_node.cluster_name)),
-                field="into",
-            )
+            raise NotFound("merge.not_found", name=repr(self._local_node.cluster_name), field="into")
         if len(found) > 1:
             ids = " and ".join(nodes[0].cluster_id for nodes in found)
-            raise Conflict(message("merge.several", n=len(found), ids=ids), field="into")
+            raise Conflict("merge.several", n=len(found), ids=ids, field="into")
         return found[0]
 
     async def merge(self, into: str) -> None:
@@ -272,7 +268,7 @@ class ClusterMerge:
         nodes = self.find_cluster(into)
         membership = await self._request_join(Join(nodes), own)
         if membership is None:
-            raise Conflict(message("merge.refused", id=nodes[0].cluster_id))
+            raise Conflict("merge.refused", id=nodes[0].cluster_id)
         self._merged.clear()
         await self._replica.change(MergeInto(msgspec.structs.replace(membership, proof="")))
         await self._wait_until_merged()

@@ -4,7 +4,6 @@ import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member
-from ariacluster.messages import message
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain, Unregister
@@ -27,10 +26,10 @@ class NodeActions:
             return member
         found = [m for m in members.values() if m.name == name_or_id]
         if not found:
-            raise NotFound(message("node_error.unknown", node=name_or_id))
+            raise NotFound("node_error.unknown", node=name_or_id)
         if len(found) > 1:
             ids = [f"{member.id} ({member.api_address})" for member in found]
-            raise Conflict(message("node_error.several", n=len(found), node=name_or_id, ids=ids))
+            raise Conflict("node_error.several", n=len(found), node=name_or_id, ids=ids)
         return found[0]
 
     def named(self, name_or_id: str, *, field: str = "node") -> Member:
@@ -44,7 +43,7 @@ class NodeActions:
         """Assign no new tasks to a node, and move those that it doesn't finish within this many seconds."""
         member = self.find(name_or_id)
         if member.witness:
-            raise Conflict(message("node_error.witness_drain", node=member.name))
+            raise Conflict("node_error.witness_drain", node=member.name)
         await self._replica.change(Drain(member.id, self._clock.now() + round(finish_within * 1000)))
         return member
 
@@ -59,7 +58,7 @@ class NodeActions:
         """Change the limits of a node. Fields missing in the patch stay as they are."""
         member = self.find(name_or_id)
         if member.witness:
-            raise Conflict(message("node_error.witness_limits", node=member.name))
+            raise Conflict("node_error.witness_limits", node=member.name)
         given = {name: getattr(patch, name) for name in patch.__struct_fields__}
         changes = {name: value for name, value in given.items() if value is not msgspec.UNSET}
 
@@ -76,6 +75,6 @@ class NodeActions:
         Needs recent status reports."""
         member = self.find(name_or_id)
         if self._node_status.view(member.id).online and not force:
-            raise Conflict(message("node_error.online", node=member.name))
+            raise Conflict("node_error.online", node=member.name)
         await self._replica.change(Unregister(member.id))
         return member

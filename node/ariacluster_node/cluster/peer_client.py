@@ -14,7 +14,6 @@ from yarl import URL
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, PayloadTooLarge, Unavailable, by_code
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.messages import message
 from ariacluster.protocol import routes
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
 from ariacluster.protocol.problems import error_of_peer
@@ -227,7 +226,7 @@ class HttpPeerClient:
         ]
         accepted = await asyncio.to_thread(self._addresses.accepted, source, nodes[: 1 + MAX_NODES])
         if not accepted or accepted[0] is not nodes[0]:
-            raise Unavailable(message("peer.anonymous", address=api_address))
+            raise Unavailable("peer.anonymous", address=api_address)
         return accepted
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
@@ -261,7 +260,7 @@ class HttpPeerClient:
 
     async def read_file(self, api_address: str, part: FileRange) -> bytes:
         if not (data := await self._get_range(api_address, routes.PEER_FILE, part, part.length)):
-            raise Unavailable(message("peer.empty_block", address=api_address))
+            raise Unavailable("peer.empty_block", address=api_address)
         return data
 
     async def file_digest(self, api_address: str, part: FileRange) -> str:
@@ -286,7 +285,7 @@ class HttpPeerClient:
         path = routes.PEER_DOCUMENT.format(digest=digest)
         data, _ = await self._request("GET", api_address, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
         if len(data) > MAX_DOCUMENT:
-            raise Unavailable(message("peer.large_document", address=api_address, most=MAX_DOCUMENT))
+            raise Unavailable("peer.large_document", address=api_address, most=MAX_DOCUMENT)
         return data
 
     async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
@@ -301,7 +300,7 @@ class HttpPeerClient:
         try:
             return await asyncio.to_thread(peer_messages.decode_partial, body)
         except AriaClusterError as error:
-            raise Unavailable(message("peer.invalid_response", address=api_address, error=error.message)) from None
+            raise Unavailable("peer.invalid_response", address=api_address, error=error.message) from None
 
     async def read_partial(
         self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
@@ -316,7 +315,7 @@ class HttpPeerClient:
         )
         digest = response.headers.get(routes.BLOCK_DIGEST, "")
         if len(data) != length or await asyncio.to_thread(peer_messages.block_digest, data) != digest:
-            raise Unavailable(message("peer.damaged_block", path=file.path, address=api_address))
+            raise Unavailable("peer.damaged_block", path=file.path, address=api_address)
         return data
 
     @asynccontextmanager
@@ -335,7 +334,7 @@ class HttpPeerClient:
         except aiohttp.WSServerHandshakeError as error:
             code = error.headers.get(routes.PROBLEM_CODE) if error.headers else None
             refusal = by_code(code) if code else Unavailable
-            raise refusal(message("peer.reports_refused", address=api_address, status=error.status)) from None
+            raise refusal("peer.reports_refused", address=api_address, status=error.status) from None
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise _no_answer(api_address, error) from None
         try:
@@ -439,11 +438,11 @@ class HttpReportStream:
     async def send(self, frame: ReportFrame) -> None:
         data = encode(frame)
         if len(data) > MAX_REPORT:
-            raise PayloadTooLarge(message("peer.large_report", n=len(data), most=MAX_REPORT))
+            raise PayloadTooLarge("peer.large_report", n=len(data), most=MAX_REPORT)
         try:
             await self._socket.send_bytes(data)
         except (aiohttp.ClientError, OSError) as error:
-            raise Unavailable(message("peer.stream_ended", address=self._leader, reason=error)) from None
+            raise Unavailable("peer.stream_ended", address=self._leader, reason=error) from None
 
     async def receive(self) -> Overview:
         frame = await self._socket.receive()
@@ -451,17 +450,17 @@ class HttpReportStream:
             try:
                 return decode_overview(frame.data)
             except InvalidInput as error:
-                raise Unavailable(message("peer.invalid_response", address=self._leader, error=error.message)) from None
+                raise Unavailable("peer.invalid_response", address=self._leader, error=error.message) from None
         if frame.type is aiohttp.WSMsgType.CLOSE and frame.data == STREAM_REFUSED and frame.extra:
-            raise by_code(frame.extra)(message("peer.stream_ended", address=self._leader, reason=frame.extra))
-        raise Unavailable(message("peer.stream_ended", address=self._leader, reason=frame.type.name.lower()))
+            raise by_code(frame.extra)("peer.stream_ended", address=self._leader, reason=frame.extra)
+        raise Unavailable("peer.stream_ended", address=self._leader, reason=frame.type.name.lower())
 
 
 def _decode(body: bytes, type_: type[T], api_address: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Unavailable(message("peer.incompatible", address=api_address, error=error)) from None
+        raise Unavailable("peer.incompatible", address=api_address, error=error) from None
 
 
 async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
@@ -474,4 +473,4 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
 
 
 def _no_answer(api_address: str, error: Exception) -> Unavailable:
-    return Unavailable(message("peer.unreachable", address=api_address, error=str(error) or "client.timed_out"))
+    return Unavailable("peer.unreachable", address=api_address, error=str(error) or "client.timed_out")

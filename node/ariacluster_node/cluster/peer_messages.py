@@ -8,7 +8,6 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import StatusReport
-from ariacluster.messages import message
 from ariacluster_node.storage.interface import Partial
 
 Frame = TypeVar("Frame", bound=msgspec.Struct)
@@ -77,7 +76,7 @@ def _decode(decoder: "msgspec.msgpack.Decoder[Frame]", data: bytes) -> Frame:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidInput(message("peer.not_decodable", error=error)) from None
+        raise InvalidInput("peer.not_decodable", error=error) from None
 
 
 def peer_token(key: bytes, address: str) -> str:

@@ -5,7 +5,6 @@ from itertools import islice
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.history import Entry, Kind
-from ariacluster.messages import message
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.serializers import history_entry
@@ -92,4 +91,4 @@ def parse_kind(name: str, *, field: str = "kind") -> Kind:
     try:
         return Kind(name)
     except ValueError:
-        raise InvalidInput(message("request.kind", name=repr(name), valid=", ".join(Kind)), field=field) from None
+        raise InvalidInput("request.kind", name=repr(name), valid=", ".join(Kind), field=field) from None

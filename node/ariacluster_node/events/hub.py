@@ -16,7 +16,6 @@ from ariacluster.domain.errors import AriaClusterError, NotReady, Overloaded
 from ariacluster.domain.history import Entry
 from ariacluster.domain.member import Progress
 from ariacluster.domain.task import Task, TaskState
-from ariacluster.messages import message
 from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
 from ariacluster_node.cluster.membership import LocalNode
@@ -219,7 +218,7 @@ class EventHub:
         if not self._replica.ready and not self._history.newest:
             raise NotReady("cluster.not_current")
         if len(self._readers) >= MAX_SUBSCRIPTIONS:
-            raise Overloaded(message("request.many_subscribers", n=MAX_SUBSCRIPTIONS))
+            raise Overloaded("request.many_subscribers", n=MAX_SUBSCRIPTIONS)
         reader = Subscription(topics, watch=watch, top=top)
         missed = None if since is None else self._history.since(since)
         if since is not None and since > self._history.newest and self._replica.stale:

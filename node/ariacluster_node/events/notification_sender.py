@@ -75,7 +75,7 @@ class AppriseSender:
                     *self._command, stdin=pipe, stdout=pipe, env=child_environment()
                 )
             except OSError as error:
-                raise Unavailable(message("notify.no_start", error=error.strerror)) from None
+                raise Unavailable("notify.no_start", error=error.strerror) from None
             try:
                 await _read_result(process)
                 yield send

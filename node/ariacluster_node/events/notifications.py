@@ -90,9 +90,7 @@ class Notifications:
         async with self._sender.open() as send:
             for target in targets:
                 if reason := await self._send(send, target, to_text("notify.test_text")):
-                    raise Conflict(
-                        message("notify.failed", target=redact_target(target), reason=reason), field="notify"
-                    )
+                    raise Conflict("notify.failed", target=redact_target(target), reason=reason, field="notify")
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         table = self._replica.table

@@ -18,7 +18,6 @@ import structlog
 from ariacluster.domain import aria2_option_values
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable, explain
 from ariacluster.domain.task import Task, TaskState
-from ariacluster.messages import message
 from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
 from ariacluster_node.cluster.peer_client import FileRange, PeerClient
@@ -97,10 +96,10 @@ class FileSender:
         content = await self._files.open(task, part.file)
         if content.is_changed:
             content.file.close()
-            raise Conflict(message("file_error.changed", name=content.name))
+            raise Conflict("file_error.changed", name=content.name)
         if not 0 < part.length <= longest or part.offset + part.length > content.length:
             content.file.close()
-            raise InvalidInput(message("peer.range", most=longest), field="length")
+            raise InvalidInput("peer.range", most=longest, field="length")
         return content
 
     def _upload_limit(self) -> int:
@@ -181,7 +180,7 @@ class FileReceiver:
             log.warning("copy differs", source=self._source, file=file.index, offset=verified)
             length = await self._incoming.truncate(file.index, verified)
             if (mismatches := mismatches + 1) > MAX_MISMATCHES:
-                raise Conflict(message("file_error.damaged", name=file.name))
+                raise Conflict("file_error.damaged", name=file.name)
 
     async def _matches(self, part: FileRange) -> bool:
         theirs, ours = await run_both(
@@ -194,7 +193,7 @@ class FileReceiver:
         algorithm, _, expected = checksum.replace("-", "").partition("=")
         if await self._incoming.digest(file.index, algorithm, 0, file.length) != expected:
             await self._incoming.truncate(file.index, 0)
-            raise Conflict(message("file_error.damaged", name=file.name))
+            raise Conflict("file_error.damaged", name=file.name)
 
     async def _fetch(self, file: TaskFileResource, start: int, stop: int) -> None:
         block = await self._read(file, start, stop)
@@ -239,7 +238,7 @@ class FileReceiver:
 
     def _task(self) -> Task:
         if (task := self._replica.table.tasks.get(self._source)) is None:
-            raise NotFound(message("refused.no_task", id=self._source))
+            raise NotFound("refused.no_task", id=self._source)
         return task
 
 

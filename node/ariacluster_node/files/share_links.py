@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.task import Task, TaskState, name_of
-from ariacluster.messages import message
 from ariacluster_node.state.commands import RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -41,10 +40,10 @@ class ShareLinks:
     def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
         """Return a token for a file (0: all files) of a completed task, and its end in ms since the epoch."""
         if task.state is not TaskState.COMPLETED or task.result is None:
-            raise Conflict(message("file_error.unfinished", name=name_of(task), state=task.state))
+            raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if file > task.result.file_count:
             raise NotFound(
-                message("file_error.number", name=name_of(task), index=file, count=task.result.file_count), field="file"
+                "file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file"
             )
         if task.result.file_count == 1:
             file = 1

@@ -9,7 +9,6 @@ import msgspec
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.task import Result, Task, TaskState, name_of
-from ariacluster.messages import message
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
@@ -53,7 +52,7 @@ class FileContent(NamedTuple):
                 available = await self.wait_for(start)
             data = await self.file.read(start, min(BLOCK_BYTES, available - start, stop - start))
             if not data:
-                raise Unavailable(message("file_error.shorter", name=self.name))
+                raise Unavailable("file_error.shorter", name=self.name)
             start += len(data)
             yield data
 
@@ -105,7 +104,7 @@ class TaskFiles:
         if relayed and me not in nodes:
             raise NotReady("file_error.moved")
         if task.state not in WITH_FILES:
-            raise NotFound(message("file_error.none", name=name_of(task), state=task.state))
+            raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [
             node for node in nodes if node == me or not (relayed or self._overview.node(node).status == "offline")
         ]
@@ -147,7 +146,7 @@ class TaskFiles:
         entry = _numbered(task, await self._local_files(task), index)
         name = entry.path.rsplit("/", 1)[-1]
         if not entry.length:
-            raise NotReady(message("file_error.no_size", name=name))
+            raise NotReady("file_error.no_size", name=name)
         file = await self._store.open_partial(task.id, entry.name)
 
         async def wait_for(offset: int) -> int:
@@ -158,12 +157,10 @@ class TaskFiles:
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
         if task.state is not TaskState.COMPLETED:
-            raise Conflict(message("file_error.unfinished", name=name_of(task), state=task.state))
+            raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         files = await self._local_files(task)
         if unknown := set(indexes or [1]) - {file.index for file in files}:
-            raise NotFound(
-                message("file_error.number", name=name_of(task), index=min(unknown), count=len(files)), field="files"
-            )
+            raise NotFound("file_error.number", name=name_of(task), index=min(unknown), count=len(files), field="files")
         chosen = [FileToZip(file.path, file.name) for file in files if not indexes or file.index in indexes]
         length, blocks = await self._store.zip(chosen)
         return ArchiveContent(archive_name(task), length, blocks)
@@ -221,10 +218,10 @@ class TaskFiles:
         while True:
             known = self._replica.table.tasks.get(task.id)
             if known is None or known.attempt != task.attempt or known.state not in WITH_FILES:
-                raise Unavailable(message("file_error.stopped", name=file.name))
+                raise Unavailable("file_error.stopped", name=file.name)
             if known.state is TaskState.COMPLETED:
                 if self._replica.node_id not in (known.node, known.delete_on):  # another node was faster
-                    raise Unavailable(message("file_error.stopped", name=file.name))
+                    raise Unavailable("file_error.stopped", name=file.name)
                 return file.length
             # There is no detail while the worker publishes the files.
             detail = await self._downloader.detail(task.id)
@@ -251,7 +248,7 @@ def archive_name(task: Task) -> str:
 
 def _numbered(task: Task, files: Sequence[T], index: int) -> T:
     if not 0 < index <= len(files):
-        raise NotFound(message("file_error.number", name=name_of(task), index=index, count=len(files)), field="index")
+        raise NotFound("file_error.number", name=name_of(task), index=index, count=len(files), field="index")
     return files[index - 1]
 
 

@@ -22,7 +22,6 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     UnsupportedCommand,
 )
-from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.raft.compaction import COMPACT_ENTRIES
 from ariacluster_node.raft.core_interfaces import Outcome, Status
@@ -122,7 +121,7 @@ class PySyncObjConsensus:
 
     async def propose(self, payload: bytes, *, timeout: float) -> None:
         if len(payload) > MAX_PROPOSAL_BYTES:
-            raise InvalidInput(message("raft.too_large", most=MAX_PROPOSAL_BYTES))
+            raise InvalidInput("raft.too_large", most=MAX_PROPOSAL_BYTES)
         deadline = self._loop.time() + timeout
         while True:
             thread = await self._leader_known(deadline)

@@ -10,7 +10,6 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, Unavailable
-from ariacluster.messages import message
 
 Voters = tuple[str, ...]
 
@@ -90,7 +89,7 @@ def refusal(
     if leader in removed:
         return Conflict("raft.remove_leader")
     if added and not added <= set(fit):
-        return Unavailable(message("raft.behind", node=added.pop()))
+        return Unavailable("raft.behind", node=added.pop())
     reachable = {leader, *present}
     if len(reachable.intersection(new)) < majority(new):
         return Conflict("raft.few_voters")

@@ -10,7 +10,6 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskSpec
-from ariacluster.messages import message
 from ariacluster_node.state.store import StateStore
 
 ALL = "all"
@@ -34,7 +33,7 @@ def parse_rules(text: str) -> list[Rule]:
     rules = []
     for part in filter(None, map(str.strip, text.split(","))):
         if (found := _RULE.fullmatch(part)) is None:
-            raise InvalidInput(message("file_error.rule", rule=part), field="delivery_rules")
+            raise InvalidInput("file_error.rule", rule=part, field="delivery_rules")
         rules.append(Rule(found[1], found[2], found[4], int(found[3]) if found[3] else None))
     return rules
 
@@ -67,4 +66,4 @@ def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
 def check_target(deliver_to: str | None, members: Iterable[Member], field: str = "deliver_to") -> None:
     """Raise `InvalidInput` if `deliver_to` is set and matches no node."""
     if deliver_to and not targets(deliver_to, members):
-        raise InvalidInput(message("file_error.no_target", node=deliver_to), field=field)
+        raise InvalidInput("file_error.no_target", node=deliver_to, field=field)

@@ -6,7 +6,6 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput, UnsupportedCommand
 from ariacluster.domain.task import Task
-from ariacluster.messages import message
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Proposal
 from ariacluster_node.state.snapshot import Head, Part, Snapshot, TaskIdentity, TasksPart
@@ -65,7 +64,7 @@ def _encoded(value: Proposal | Command) -> bytes:
 
 
 def _encoding_error(error: Exception) -> InvalidInput:
-    return InvalidInput(message("raft.not_encodable", error=error))
+    return InvalidInput("raft.not_encodable", error=error)
 
 
 def command_version_of(data: bytes) -> int:
@@ -76,11 +75,11 @@ def command_version_of(data: bytes) -> int:
 def decode_proposal(data: bytes) -> Proposal:
     """Decode a proposal. Raise `UnsupportedCommand` if it needs a newer version, `InvalidInput` if it is malformed."""
     if command_version_of(data) > COMMAND_VERSION:
-        raise UnsupportedCommand(message("raft.old_node", version=COMMAND_VERSION, needed=command_version_of(data)))
+        raise UnsupportedCommand("raft.old_node", version=COMMAND_VERSION, needed=command_version_of(data))
     try:
         return _proposals.decode(memoryview(data)[1:])
     except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidInput(message("raft.not_decodable", error=error)) from None
+        raise InvalidInput("raft.not_decodable", error=error) from None
 
 
 def encode_snapshot(taken: Snapshot) -> Iterator[bytes]:

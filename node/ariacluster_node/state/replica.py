@@ -248,7 +248,7 @@ class Replica:
                 return await self.consensus.barrier(timeout=min(left, QUORUM_TIMEOUT))
             except (NoLeader, UnknownOutcome):
                 if lost := self.quorum_lost():
-                    raise NoQuorum(message("cluster.nothing_changed", reason=lost)) from None
+                    raise NoQuorum("cluster.nothing_changed", reason=lost) from None
             await asyncio.sleep(RETRY_DELAY_S)
         raise NoLeader("cluster.no_leader")
 
@@ -325,7 +325,7 @@ class Replica:
         needed = required_version(commands)
         behind = [member.name for member in self.table.members.values() if member.command_version < needed]
         if behind:
-            raise UnsupportedCommand(message("cluster.old_nodes", nodes=behind, needed=needed))
+            raise UnsupportedCommand("cluster.old_nodes", nodes=behind, needed=needed)
 
     def _parts(self, commands: tuple[Command, ...]) -> list[tuple[Proposal, bytes]]:
         """Split the commands into as few proposals as possible. Raises `InvalidInput` if a command is too large."""
@@ -343,7 +343,7 @@ class Replica:
             room -= size
         parts.append(self._part(commands[begin:]))
         if any(len(payload) > MAX_PROPOSAL_BYTES for _, payload in parts):
-            raise InvalidInput(message("raft.too_large", most=MAX_PROPOSAL_BYTES))
+            raise InvalidInput("raft.too_large", most=MAX_PROPOSAL_BYTES)
         return parts
 
     def _part(self, commands: tuple[Command, ...]) -> tuple[Proposal, bytes]:
@@ -377,7 +377,7 @@ class Replica:
                 except NoLeader as error:
                     unknown_outcome = unknown_outcome or error
                     if not isinstance(unknown_outcome, UnknownOutcome) and (lost := self.quorum_lost()):
-                        raise NoQuorum(message("cluster.nothing_changed", reason=lost)) from None
+                        raise NoQuorum("cluster.nothing_changed", reason=lost) from None
                 except UnknownOutcome:
                     unknown_outcome = _unconfirmed()
                 except Unavailable:

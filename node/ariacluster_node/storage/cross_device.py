@@ -11,7 +11,6 @@ import threading
 from pathlib import Path
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.messages import message
 from ariacluster_node.storage.safe_paths import list_tree, missing_folders, remove, sync_path
 
 _CHUNK_BYTES = 8 << 20
@@ -102,7 +101,7 @@ class Copy:
         files = [(one, other) for one, other in pairs if not one.is_dir() and not is_same_tree(one, other)]
         needed, room = sum(one.lstat().st_size for one, _ in files), os.statvfs(target.parent)
         if needed > room.f_bavail * room.f_frsize:
-            raise Unavailable(message("storage.no_room", folder=target.parent.parent, n=needed))
+            raise Unavailable("storage.no_room", folder=target.parent.parent, n=needed)
         for one, other in pairs:
             if one.is_dir():
                 other.mkdir(exist_ok=True)

@@ -105,7 +105,7 @@ class Marker:
         except FileNotFoundError:
             return {}
         except ValueError as error:
-            raise Unavailable(message("storage.marker_damaged", path=self._memory, folder=self._root)) from error
+            raise Unavailable("storage.marker_damaged", path=self._memory, folder=self._root) from error
         return found.markers
 
 
@@ -122,7 +122,7 @@ class DownloadFolder:
 
     def of_task(self, task_id: str) -> Path:
         if not TASK_ID.fullmatch(task_id):
-            raise Unavailable(message("storage.task_id", id=repr(task_id)))
+            raise Unavailable("storage.task_id", id=repr(task_id))
         return self.staging / task_id
 
     def data_of(self, task_id: str) -> Path | None:
@@ -135,7 +135,7 @@ class DownloadFolder:
     def has_staging(self) -> bool:
         """Return whether this node's staging folder exists. Raises `Unavailable` for symlinks or a replaced folder."""
         if self.marker and (problem := self.marker.problem()):
-            raise Unavailable(message("storage.with_advice", problem=problem, advice=self.marker.advice))
+            raise Unavailable("storage.with_advice", problem=problem, advice=self.marker.advice)
         return real_folder(self.staging.parent) and real_folder(self.staging)
 
     def make_staging(self) -> None:
@@ -185,4 +185,4 @@ def explained(error_code: str) -> Iterator[None]:
         yield
     except OSError as error:
         where = f" ({error.filename})" if error.filename else ""
-        raise Unavailable(message(error_code, error=f"{error.strerror or error}{where}")) from error
+        raise Unavailable(error_code, error=f"{error.strerror or error}{where}") from error

@@ -20,7 +20,6 @@ from typing import TypeVar
 from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, portable_paths
 from ariacluster.domain.task import FileEntry
-from ariacluster.messages import message
 from ariacluster_node.storage.interface import FileToZip, PublishedFile
 from ariacluster_node.storage.safe_paths import DATA, is_unchanged, open_parent, open_regular, sync_path
 
@@ -154,7 +153,7 @@ class LocalFile:
         try:
             return await asyncio.to_thread(os.pread, self._descriptor, length, offset)
         except OSError as error:
-            raise Unavailable(message("storage.read_failed", error=error.strerror)) from None
+            raise Unavailable("storage.read_failed", error=error.strerror) from None
 
     async def digest(self, algorithm: str, offset: int, length: int) -> str:
         """Return the digest of these bytes in hex; `algorithm` as in `hashlib`. `Unavailable` if the disk fails."""
@@ -261,8 +260,8 @@ async def _in_thread(work: Callable[[], T]) -> T:
     try:
         return await asyncio.to_thread(work)
     except (FileNotFoundError, NotADirectoryError) as error:
-        raise NotFound(message("storage.gone", path=error.filename)) from None
+        raise NotFound("storage.gone", path=error.filename) from None
     except OSError as error:
-        raise Unavailable(message("storage.read_failed", error=error)) from None
+        raise Unavailable("storage.read_failed", error=error) from None
     except RuntimeError as error:  # of zipstream
-        raise Unavailable(message("storage.changed", error=error)) from None
+        raise Unavailable("storage.changed", error=error) from None

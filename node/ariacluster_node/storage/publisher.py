@@ -14,7 +14,6 @@ import structlog
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import STAGING
-from ariacluster.messages import message
 from ariacluster_node.storage import renames
 from ariacluster_node.storage.cross_device import Copy
 from ariacluster_node.storage.download_folder import DownloadFolder, explained
@@ -214,7 +213,7 @@ class Publisher:
     def _sync(self, task_id: str, entries: list[os.DirEntry[str]]) -> None:
         """Sync the data and remember failures: Linux reports a lost write only once."""
         if task_id in self._lost:
-            raise Unavailable(message("storage.sync_failed", id=task_id))
+            raise Unavailable("storage.sync_failed", id=task_id)
         try:
             renames.sync_data(entries)
         except OSError:
@@ -236,7 +235,7 @@ class Publisher:
         folder = self._folder.of_task(item.id)
         data = folder / DATA
         if not (real_folder(folder) and real_folder(data)):
-            raise Unavailable(message("storage.no_files", id=item.id, folder=self._root))
+            raise Unavailable("storage.no_files", id=item.id, folder=self._root)
         item.data, item.entries = data, list(list_tree(data))
         if item.id in self._lost or item.id not in self._synced:
             self._sync(item.id, item.entries)
@@ -253,7 +252,7 @@ class Publisher:
         item.is_new = publication is None or publication.attempt != item.request.attempt
         if publication is not None and item.is_new:  # an earlier attempt could not finish it
             if not publication.content or not renames.pending(_source(item.data, publication), publication):
-                raise Unavailable(message("storage.other_attempt", id=item.id))
+                raise Unavailable("storage.other_attempt", id=item.id)
             begun = renames.has_started(_source(item.data, publication), publication)
             publication = msgspec.structs.replace(publication, attempt=item.request.attempt) if begun else None
         item.publication = publication or renames.prepare(self._root, item.data, item.entries, item.request, reserved)

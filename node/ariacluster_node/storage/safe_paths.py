@@ -8,7 +8,6 @@ from pathlib import Path, PurePosixPath
 
 from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, split_path
-from ariacluster.messages import message
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
@@ -28,9 +27,9 @@ def parts_of(dir: str) -> tuple[str, ...]:
         return ()
     pure = PurePosixPath(dir)
     if pure.is_absolute() or ".." in pure.parts or "\0" in dir:
-        raise Unavailable(message("storage.folder_outside", folder=repr(dir)))
+        raise Unavailable("storage.folder_outside", folder=repr(dir))
     if pure.parts[:1] == (STAGING,):
-        raise Unavailable(message("storage.folder_reserved", folder=repr(dir)))
+        raise Unavailable("storage.folder_reserved", folder=repr(dir))
     return pure.parts
 
 
@@ -53,9 +52,9 @@ def missing_folders(root: Path, dir: str) -> list[str]:
             continue
         real = Path(os.path.realpath(here))
         if not real.is_relative_to(inside) or real.is_relative_to(reserved):
-            raise Unavailable(message("storage.link_outside", path=here))
+            raise Unavailable("storage.link_outside", path=here)
         if not here.is_dir():
-            raise Unavailable(message("health.not_a_folder", folder=here))
+            raise Unavailable("health.not_a_folder", folder=here)
     return missing
 
 
@@ -112,7 +111,7 @@ def is_unchanged(found: os.stat_result, length: int, modified: int) -> bool:
 
 
 def _not_regular(root: Path, path: str) -> NotFound:
-    return NotFound(message("storage.not_a_file", path=root / path))
+    return NotFound("storage.not_a_file", path=root / path)
 
 
 def real_folder(path: Path) -> bool:
@@ -127,7 +126,7 @@ def stat_folder(path: Path) -> os.stat_result | None:
     except FileNotFoundError:
         return None
     if not stat.S_ISDIR(found.st_mode):
-        raise Unavailable(message("storage.not_a_folder", path=path))
+        raise Unavailable("storage.not_a_folder", path=path)
     return found
 
 
@@ -142,7 +141,7 @@ def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:
         elif entry.is_file(follow_symlinks=False):
             yield entry
         else:
-            raise Unavailable(message("storage.special_file", path=entry.path))
+            raise Unavailable("storage.special_file", path=entry.path)
 
 
 def remove(path: Path) -> None:

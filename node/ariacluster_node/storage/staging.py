@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.messages import message
 from ariacluster_node.storage import partials, renames
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, explained
 from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
@@ -256,7 +255,7 @@ class LocalDownloadStorage:
     def _there(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)
         if data is None:
-            raise Unavailable(message("storage.no_files", id=task_id, folder=self.root))
+            raise Unavailable("storage.no_files", id=task_id, folder=self.root)
         return data
 
     def _receive(self, task_id: str, partial: Partial) -> None:
@@ -273,7 +272,7 @@ class LocalDownloadStorage:
 
     def _arriving(self, task_id: str) -> PartialWriter:
         if task_id not in self._arrivals:
-            raise Unavailable(message("storage.not_receiving", id=task_id))
+            raise Unavailable("storage.not_receiving", id=task_id)
         return self._arrivals[task_id]
 
     def _publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:

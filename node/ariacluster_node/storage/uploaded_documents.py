@@ -17,7 +17,6 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster.messages import message
 from ariacluster_node.storage.safe_paths import write_durably
 
 log = structlog.get_logger()
@@ -60,9 +59,7 @@ class DocumentFolder:
             if not path.is_file():
                 write_durably(path, self._cipher().encrypt(data, None), mode=_PRIVATE_FILE)
         except OSError as error:
-            raise Unavailable(
-                message("document.not_saved", folder=self._folder, error=error.strerror or error)
-            ) from None
+            raise Unavailable("document.not_saved", folder=self._folder, error=error.strerror or error) from None
 
     def _get(self, digest: str) -> bytes | None:
         path = self._path(digest)
@@ -73,7 +70,7 @@ class DocumentFolder:
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise Unavailable(message("storage.unreadable", path=path, error=error.strerror or error)) from None
+            raise Unavailable("storage.unreadable", path=path, error=error.strerror or error) from None
         if hashlib.sha256(data).hexdigest() == digest:
             return data
         log.warning("document damaged, fetching again", file=str(path))
@@ -94,7 +91,7 @@ class DocumentFolder:
         except FileNotFoundError:
             return set()
         except OSError as error:
-            raise Unavailable(message("storage.unreadable", path=self._folder, error=error.strerror or error)) from None
+            raise Unavailable("storage.unreadable", path=self._folder, error=error.strerror or error) from None
 
     def _path(self, digest: str) -> Path:
         if not _DIGEST.fullmatch(digest):

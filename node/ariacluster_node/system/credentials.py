@@ -13,7 +13,6 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.url_parser import decoded, lower, split
-from ariacluster.messages import message
 
 Change = Callable[[str], str]
 
@@ -272,7 +271,7 @@ def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
     if new.document is not None and new.document.has_secrets:
         names.add(f"links in the {new.document.kind}")
     if names:
-        raise InvalidInput(message("input.exposed_secrets", secrets=", ".join(sorted(names))), field="options")
+        raise InvalidInput("input.exposed_secrets", secrets=", ".join(sorted(names)), field="options")
 
 
 def _route_of(spec: TaskSpec) -> tuple[dict[str, str], list[str]]:

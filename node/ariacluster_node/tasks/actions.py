@@ -64,7 +64,7 @@ class TaskActions:
     async def run_action(self, action: str, task_id: str) -> TaskResource:
         """Pause, resume, retry or cancel a task."""
         if action not in ACTIONS:
-            raise NotFound(message("request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink"])))
+            raise NotFound("request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink"]))
         task = self.find(task_id)
         await self._replica.change(ACTIONS[action](task.id))
         return self.show(task.id)
@@ -99,7 +99,7 @@ class TaskActions:
         first location afterwards."""
         task, copy_id = self.find(task_id), token_hex(8)
         if task.state is not TaskState.COMPLETED:
-            raise Conflict(message("file_error.unfinished", name=name_of(task), state=task.state))
+            raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         await self._replica.change(Submit(copy_id, copy_placement.copy_spec(task, target.id, move=move)))
         return self.show(copy_id if copy_id in self._replica.table.tasks else task.id)
 
@@ -141,26 +141,26 @@ class TaskActions:
         if task.state is TaskState.PAUSED:
             raise Conflict("refused.paused")
         if task.state in FINAL:
-            raise InvalidTransition(message("refused.move_state", state=task.state))
+            raise InvalidTransition("refused.move_state", state=task.state)
         if task.assigned_to == target.id:
-            raise Conflict(message("refused.on_node", node=target.name))
+            raise Conflict("refused.on_node", node=target.name)
         candidate = next((c for c in self._candidates() if c.id == target.id), None)
         if candidate is None:
-            raise Conflict(message("refused.node_left", node=target.name))
+            raise Conflict("refused.node_left", node=target.name)
         if candidate.unavailable_reason:
-            raise Conflict(message("refused.unavailable", reason=candidate.unavailable_reason))
+            raise Conflict("refused.unavailable", reason=candidate.unavailable_reason)
         if task.spec.node not in (None, target.id, target.name):
-            raise Conflict(message("refused.pinned", node=self._replica.table.name_of(task.spec.node)))
+            raise Conflict("refused.pinned", node=self._replica.table.name_of(task.spec.node))
         tags = target.tags
         if missing := [f"{key}={value}" for key, value in sorted(task.spec.tags.items()) if tags.get(key) != value]:
-            raise Conflict(message("refused.tags", node=target.name, tags=missing))
+            raise Conflict("refused.tags", node=target.name, tags=missing)
         if not candidate.has_space_for(task):
             spare, size = format_size(max(0, candidate.free)), format_size(task.size)
-            raise Conflict(message("refused.space", node=target.name, free=spare, size=size))
+            raise Conflict("refused.space", node=target.name, free=spare, size=size)
         if task.state is TaskState.PENDING:
             if task.attempt == 0 and task.spec.not_before > now:
                 start = to_datetime(task.spec.not_before)
-                raise Conflict(message("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}"))
+                raise Conflict("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}")
             if wait_reason := wait_reasons.origin_wait_reason(self._replica.table, task, now):
                 raise Conflict(wait_reason)
 
@@ -184,9 +184,9 @@ class TaskActions:
             return task
         found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
         if len(found) > 1:
-            raise Conflict(message("refused.several_tasks", n=len(found), id=task_id))
+            raise Conflict("refused.several_tasks", n=len(found), id=task_id)
         if not found:
-            raise TaskNotFound(message("refused.no_task", id=task_id))
+            raise TaskNotFound("refused.no_task", id=task_id)
         return found[0]
 
     def _resource(self, task: Task, names: dict[str, str], candidates: list[placement.Candidate]) -> TaskResource:

@@ -8,7 +8,6 @@ from itertools import islice, repeat
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, by_code
-from ariacluster.messages import message
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
@@ -55,7 +54,7 @@ class Bulk:
         it, a part is done and the request can be repeated."""
         if request.action not in TASK_BULK_ACTIONS:
             raise InvalidInput(
-                message("request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS)), field="action"
+                "request.action", name=repr(request.action), valid=", ".join(TASK_BULK_ACTIONS), field="action"
             )
         try:
             selector = self._task_query.parse_filter(request.matching)
@@ -98,7 +97,7 @@ class Bulk:
         change: Callable[[str], Awaitable[object]]
         if request.action in ("move", "copy"):
             if request.node is None:
-                raise InvalidInput(message("request.no_node", action=request.action), field="node")
+                raise InvalidInput("request.no_node", action=request.action, field="node")
             send = self._tasks.move if request.action == "move" else self._tasks.copy
             change = partial(send, target=self._members.named(request.node))
         else:

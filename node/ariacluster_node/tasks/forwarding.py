@@ -8,7 +8,6 @@ from ariacluster.domain.aria2_options import may_seed, selected_numbers
 from ariacluster.domain.errors import Conflict, NoLeader, UnknownOutcome
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.url_parser import split
-from ariacluster.messages import message
 from ariacluster.protocol.resources import LiveFile, LiveResource, LiveServer
 from ariacluster.protocol.routes import MAX_LIVE_FILES
 from ariacluster_node.aria2.interface import Downloader
@@ -123,9 +122,9 @@ class Forwarder:
             raise NoLeader("cluster.no_leader")
         target = self._members.find(ref) if ref else None
         if target is not None and target.id == leader.id:
-            raise Conflict(message("node_error.already_leader", node=target.name), field="node")
+            raise Conflict("node_error.already_leader", node=target.name, field="node")
         if target is not None and target.id not in status.voters:
-            raise Conflict(message("node_error.no_vote", node=target.name), field="node")
+            raise Conflict("node_error.no_vote", node=target.name, field="node")
         if len(status.voters) == 1:
             raise Conflict("raft.only_voter")
         if leader.id == self._replica.node_id:

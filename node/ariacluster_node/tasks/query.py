@@ -22,7 +22,6 @@ from sortedcontainers import SortedList
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
 from ariacluster.domain.task import Task, TaskState, name_of
-from ariacluster.messages import message
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
@@ -406,8 +405,7 @@ class TaskQuery:
     def _file_selector(self, request: TaskFilter) -> FileSelector:
         if request.file_type not in ("", *FILE_TYPES):
             raise InvalidInput(
-                message("request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES)),
-                field="file_type",
+                "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
             )
         node = self._members.find(request.stored_on) if request.stored_on else None
         nodes = frozenset(one.id for one in self._replica.table.members.values() if node and one.shares_folder(node))
@@ -427,7 +425,7 @@ class TaskQuery:
         """
         name = sort.removeprefix("-")
         if name not in SORTS:
-            raise InvalidInput(message("request.order", name=repr(sort), valid=", ".join(SORTS)), field="sort")
+            raise InvalidInput("request.order", name=repr(sort), valid=", ".join(SORTS), field="sort")
         if cursor is not None and offset:
             raise InvalidInput("request.cursor_or_offset", field="offset")
         if name == "created":
@@ -569,14 +567,14 @@ def _state(state: str) -> TaskState:
         return TaskState(state)
     except ValueError:
         valid = ", ".join(TaskState)
-        raise InvalidInput(message("request.state", name=repr(state), valid=valid), field="state") from None
+        raise InvalidInput("request.state", name=repr(state), valid=valid, field="state") from None
 
 
 def _words(text: str) -> str:
     """Return each word of a search once, case-folded."""
     words = dict.fromkeys(text.casefold().split())
     if len(words) > MAX_WORDS:
-        raise InvalidInput(message("request.many_words", most=MAX_WORDS), field="q")
+        raise InvalidInput("request.many_words", most=MAX_WORDS, field="q")
     return " ".join(words)
 
 

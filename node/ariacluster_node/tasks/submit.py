@@ -155,7 +155,7 @@ class Submissions:
         for left in reversed(range(EDIT_ATTEMPTS)):
             task = self._replica.table.tasks.get(task_id)
             if task is None:
-                raise TaskNotFound(message("refused.no_task", id=task_id))
+                raise TaskNotFound("refused.no_task", id=task_id)
             spec = self._patched(task, patch)
             size = await self._size_of(spec, task.spec)
             try:
@@ -177,7 +177,7 @@ class Submissions:
         by_owner: bool = False,
     ) -> BatchResult:
         if len(wanted) > MAX_BATCH:
-            raise InvalidInput(message("request.many_tasks", most=MAX_BATCH, n=len(wanted)), field=field)
+            raise InvalidInput("request.many_tasks", most=MAX_BATCH, n=len(wanted), field=field)
         await self._catch_up()
         results: list[BatchItem] = []
         submits: list[Submit] = []
@@ -341,7 +341,7 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
 
 
 def _too_large(field: str) -> PayloadTooLarge:
-    return PayloadTooLarge(message("request.large_tasks", size=format_size(MAX_REQUEST_BYTES)), field=field)
+    return PayloadTooLarge("request.large_tasks", size=format_size(MAX_REQUEST_BYTES), field=field)
 
 
 def _within_budget(result: BatchResult) -> BatchResult:
@@ -398,7 +398,7 @@ def _refused(refusal: Refusal) -> AriaClusterError:
     if error is TaskRemoved:
         return Conflict("request.key_removed")
     if refusal.task:
-        return error(message("refused.duplicate_force", reason=refusal.detail), task=refusal.task)
+        return error("refused.duplicate_force", reason=refusal.detail, task=refusal.task)
     return error(refusal.detail, field=refusal.field or None)
 
 

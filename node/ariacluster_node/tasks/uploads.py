@@ -16,7 +16,6 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, 
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, digest_of
 from ariacluster.domain.torrent import Torrent, read_torrent
-from ariacluster.messages import message
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
@@ -94,7 +93,7 @@ class Documents:
         try:
             return await self.read(document.digest)
         except NotFound as error:  # it was damaged on disk, and is being fetched again
-            raise Unavailable(message("document.try_again", error=error.message)) from None
+            raise Unavailable("document.try_again", error=error.message) from None
 
     async def _store_local(self, digest: str, data: bytes) -> None:
         await self._store.put(digest, data)
@@ -223,7 +222,7 @@ class Documents:
 
 def _decode(kind: str, text: str) -> bytes:
     if len(text) > MAX_TEXT:
-        raise PayloadTooLarge(message("document.too_large", most=MAX_DOCUMENT), field=kind)
+        raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT, field=kind)
     try:
         data = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):

@@ -22,6 +22,7 @@ NODE = [path for package in (ariacluster, ariacluster_node) for path in Path(pac
 """Modules that make messages for users."""
 SCRIPTS = sorted((PACKAGE / "static" / "js").rglob("*.js"))
 ENGLISH = TEXTS["en"]
+ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
 
 KEY = r"[a-z0-9_]+(?:\.[\w-]+)+"
 NOT_TRANSLATED = {"Aria Cluster", "ariacluster up", "aria2"}
@@ -80,17 +81,16 @@ def test_every_key_in_the_code_exists() -> None:
 
 
 def test_every_message_in_the_code_exists_with_its_values() -> None:
-    """Both as a call of `message` and as a plain string where there are no values."""
+    """As a call with its values, of `message` or of an error, and as a plain string where there are no values."""
     shown = keys_in_code([*PYTHON, *SCRIPTS])[0]
     groups = {key.partition(".")[0] for key in ENGLISH} - {key.partition(".")[0] for key in shown}
     for path in NODE:
         for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "message":
-                code = node.args[0]
-                if isinstance(code, ast.Constant):
-                    given = {keyword.arg for keyword in node.keywords}
-                    needed = {name.partition(":")[0] for name in placeholders(ENGLISH[str(code.value)])}
-                    assert needed <= given, (path.name, code.value)
+            if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant):
+                called, code = getattr(node.func, "id", ""), str(node.args[0].value)
+                given = {keyword.arg for keyword in node.keywords} - ({"field", "task"} if called in ERRORS else set())
+                if called == "message" or (called in ERRORS and " " not in code) or (given and code in ENGLISH):
+                    assert {name.partition(":")[0] for name in placeholders(ENGLISH[code])} <= given, (path.name, code)
             elif isinstance(node, ast.Constant) and re.fullmatch(r"[a-z_]+\.[a-z0-9_]+", str(node.value)):
                 assert str(node.value).partition(".")[0] not in groups or node.value in ENGLISH, (path.name, node.value)
 
