@@ -1,4 +1,4 @@
-"""The newest events of the cluster in log order, the same on every node. Written only by `ClusterState.apply`.
+"""The newest events of the cluster in log order, the same on every node. Written only by `state_machine.apply`.
 
 An entry is data; `protocol.serializers` makes the sentence. If one proposal causes many events of the same kind, one
 entry counts them all, so that ten thousand submits do not displace everything else.

@@ -8,8 +8,9 @@ import msgspec
 from ariacluster.domain.member import Member, Progress, StatusReport
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, Fail
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.worker.reconcile import (
     Action,
@@ -156,7 +157,7 @@ class Machine(NodeModel):
 
     def catch_up(self, index: int) -> None:
         while self.applied < index:
-            self.table.apply(self.fleet.log[self.applied])
+            apply(self.table, self.fleet.log[self.applied])
             self.applied += 1
 
     @property

@@ -7,8 +7,8 @@ import pytest
 
 from ariacluster.domain.task import Task
 from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Refusal
-from ariacluster_node.state.store import StateStore
 from ariacluster_node.storage.interface import StagingFolder
 from ariacluster_node.worker import reconcile
 from ariacluster_node.worker.reconcile import Action, AddDownload, StopTransfer
@@ -21,10 +21,10 @@ class Mutation(NamedTuple):
 
 
 def _no_fence(patch: pytest.MonkeyPatch) -> None:
-    def current(self: StateStore, task_id: str, _attempt: int) -> Task | Refusal:
+    def current(self: ClusterState, task_id: str, _attempt: int) -> Task | Refusal:
         return self.find(task_id)
 
-    patch.setattr(StateStore, "current", current)
+    patch.setattr(ClusterState, "current", current)
 
 
 def _plan(patch: pytest.MonkeyPatch, change: Callable[..., list[Action]]) -> None:
@@ -117,18 +117,18 @@ def _fills_the_disk(patch: pytest.MonkeyPatch) -> None:
 
 
 def _removed_comes_back(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(StateStore, "drop", lambda _self, _task: None)
+    patch.setattr(ClusterState, "drop", lambda _self, _task: None)
 
 
 def _forgets_to_uncount(patch: pytest.MonkeyPatch) -> None:
-    unindex = StateStore._unindex
+    unindex = ClusterState._unindex
 
-    def without(self: StateStore, task: Task) -> None:
+    def without(self: ClusterState, task: Task) -> None:
         unindex(self, task)
         if task.assigned_to is not None and len(self.tasks) % 7 == 0:
             self._expected[task.assigned_to] = self._expected.get(task.assigned_to, 0) + task.size
 
-    patch.setattr(StateStore, "_unindex", without)
+    patch.setattr(ClusterState, "_unindex", without)
 
 
 MUTATIONS = (

@@ -8,6 +8,7 @@ from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FINAL, Task, TaskSpec, TaskState
 from ariacluster_node.scheduler import decisions, placement
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -25,7 +26,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.queue import overtakes, requirements_of
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.worker.reconcile import DeleteStaging
 
 from .fault_rates import STORMY, FaultRates
@@ -143,7 +144,7 @@ class Fleet:
         known = proposal.id in self.truth.recent_proposals
         attempts = {task_id: row.attempt for task_id in _tasks_of(proposal) if (row := self.truth.tasks.get(task_id))}
         self.log.append(proposal)
-        applied = self.truth.apply(proposal)
+        applied = apply(self.truth, proposal)
         for command, outcome in zip(proposal.commands, applied.outcomes, strict=True):
             self.note(describe_command(proposal.node, command, outcome))
             if known or outcome is not None or not isinstance(command, HandoffDone | Start | Complete | Fail | Release):

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -45,7 +46,6 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
     Withdraw,
 )
-from ariacluster_node.state.state_machine import ClusterState
 
 TASKS = ("t0", "t1", "t2")
 NODES = ("a", "b", "c", "d")

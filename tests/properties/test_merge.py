@@ -8,9 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.merge import export_commands, resolve_conflict
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from tests.support.invariants import check
 
 from .strategies import START, Author, Step, histories
@@ -25,13 +26,13 @@ def apart(common: list[Step], *own: list[Step]) -> list[ClusterState]:
         author.now = START + 10**8
         for step in steps:
             proposal = author.write(step, table)
-            table.apply(msgspec.structs.replace(proposal, id=f"{number}-{proposal.id}"))
+            apply(table, msgspec.structs.replace(proposal, id=f"{number}-{proposal.id}"))
         tables.append(table)
     return tables
 
 
 def bring(into: ClusterState, pending_import: ClusterState, name: str) -> None:
-    into.apply(Proposal(id=f"bring {name}", at=START, node="a", commands=tuple(export_commands(pending_import, name))))
+    apply(into, Proposal(id=f"bring {name}", at=START, node="a", commands=tuple(export_commands(pending_import, name))))
     check(into)
 
 

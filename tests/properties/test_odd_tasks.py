@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from ariacluster_node.state import log_codec, snapshot
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.state_machine import apply
 from tests.support import pythons, replay
 from tests.support.invariants import derived
 from tests.support.odd_tasks import log_of
@@ -44,7 +45,7 @@ def test_odd_tasks_give_the_same_state_on_every_python(
 def test_incremental_index_equals_rebuilt_index(log: list[bytes]) -> None:
     table = ClusterState()
     for entry in log:
-        table.apply(log_codec.decode_proposal(entry))
+        apply(table, log_codec.decode_proposal(entry))
     assert len(table.tasks) > TASKS / 2
     again = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
     assert derived(again) == derived(table)

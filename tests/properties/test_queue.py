@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.task import Priority, Task, TaskSpec
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Submit
 from ariacluster_node.state.queue import (
     AGE_MS,
@@ -19,7 +20,7 @@ from ariacluster_node.state.queue import (
     queue_position,
     requirements_of,
 )
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 LINKS = (("http://one/f",), ("http://two/f",), ("http://one/f", "http://two/f"), ("magnet:?xt=urn:btih:0",))
 TAGS: tuple[dict[str, str], ...] = ({}, {"gpu": "yes"})
@@ -146,7 +147,7 @@ def test_no_task_starves(arrivals: list[tuple[Priority, int]]) -> None:
         task = f"t{number}"
         came[task] = (priority, latest)
         submit = Submit(task, TaskSpec(urls=("http://one/f",), priority=priority))
-        table.apply(Proposal(id=task, at=now, node="a", commands=(submit,)))
+        apply(table, Proposal(id=task, at=now, node="a", commands=(submit,)))
     order = [place.task_id for place in table.queue.walk(now)]
     node_name_of = {task: place for place, task in enumerate(order)}
     assert node_name_of.keys() == came.keys()

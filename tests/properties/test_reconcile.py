@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, Result, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -26,7 +27,7 @@ from ariacluster_node.state.commands import (
     Start,
     Submit,
 )
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.worker.reconcile import (
     Action,
@@ -89,7 +90,7 @@ class World:
 
     def propose(self, *commands: Command) -> None:
         self._proposals += 1
-        self.table.apply(Proposal(id=str(self._proposals), at=self._proposals, node=ME, commands=commands))
+        apply(self.table, Proposal(id=str(self._proposals), at=self._proposals, node=ME, commands=commands))
 
     def round(self) -> bool:
         """Run one plan and report the results. Return False if there was nothing to do."""

@@ -6,9 +6,10 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member, NodeView, StatusReport
 from ariacluster.domain.task import TaskSpec, TaskState
 from ariacluster_node.scheduler.decisions import decide
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
 from ariacluster_node.state.retry import CAUSES, MAX_OUTAGE_MS, cause
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 HOUR_MS = 3_600_000
 MOST_IN_AN_HOUR = 100
@@ -34,7 +35,7 @@ def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: 
     ]
 
     def report(*commands: Command) -> None:
-        table.apply(Proposal(id=str(len(table.recent_proposals)), at=now, node="a", commands=commands))
+        apply(table, Proposal(id=str(len(table.recent_proposals)), at=now, node="a", commands=commands))
 
     report(*map(Register, members), Submit("t", TaskSpec(urls=("http://one/f",))))
     while table.tasks["t"].state is TaskState.PENDING and now < 3 * MAX_OUTAGE_MS:

@@ -14,6 +14,7 @@ from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.scheduler.decisions import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide
 from ariacluster_node.scheduler.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS, explain, origin_wait_reason
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -28,7 +29,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.queue import overtakes
 from ariacluster_node.state.snapshot import parts, restore, take
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from tests.support.invariants import Witness
 
 from .strategies import NODE_TIMEOUT, POLICIES, Author, Step, histories, members, specs
@@ -273,9 +274,9 @@ def situations(draw: st.DrawFn) -> Situation:
     wanted = draw(st.lists(specs, min_size=1, max_size=4))
     more = (Submit(f"more{n}", wanted[n % len(wanted)]) for n in range(crowd))
     policy = UpdateSettings(draw(st.sampled_from(POLICIES)))
-    table.apply(Proposal(id="crew", at=0, node="a", commands=(*map(Register, crew), policy, *more)))
+    apply(table, Proposal(id="crew", at=0, node="a", commands=(*map(Register, crew), policy, *more)))
     for step in history:
-        table.apply(author.write(step, table))
+        apply(table, author.write(step, table))
     return Situation(table, draw(views_of(table)), author.now)
 
 
@@ -356,7 +357,7 @@ def test_no_task_starves(crowd: list[Priority], slots: int) -> None:
     view = NodeView(member=member, report=GOOD, silent_for=0.1, online=True)
     low = TaskSpec(urls=SPEC.urls, priority=Priority.LOW)
     filler = (Submit(f"filler{n}", SPEC) for n in range(slots + PREFETCH_TASKS))
-    table.apply(Proposal(id="start", at=1, node="a", commands=(Register(member), *filler)))
+    apply(table, Proposal(id="start", at=1, node="a", commands=(Register(member), *filler)))
     for minute in range(100 * 2):
         now = 1 + minute * 60_000
         text: list[Command] = [Submit(f"t{minute}", TaskSpec(urls=SPEC.urls, priority=crowd[minute % len(crowd)]))]
@@ -364,10 +365,11 @@ def test_no_task_starves(crowd: list[Priority], slots: int) -> None:
             text.append(Submit("low", low))
         if running := next(table.assigned_to("a"), None):
             text.append(Complete(running.id, running.attempt, Result(total_bytes=1, file_count=1)))
-        table.apply(Proposal(id=f"m{minute}", at=now, node="a", commands=tuple(text)))
+        apply(table, Proposal(id=f"m{minute}", at=now, node="a", commands=tuple(text)))
         while commands := decide(table, [view], now, node_timeout=NODE_TIMEOUT):
-            table.apply(
-                Proposal(id=f"d{minute}-{len(table.recent_proposals)}", at=now, node="a", commands=tuple(commands))
+            apply(
+                table,
+                Proposal(id=f"d{minute}-{len(table.recent_proposals)}", at=now, node="a", commands=tuple(commands)),
             )
     assert table.tasks["low"].state is TaskState.COMPLETED
 
@@ -382,17 +384,18 @@ def test_origin_connection_limit_is_never_exceeded(steps: list[tuple[int, int, b
         for id in ("a", "b", "c")
     ]
     policy = ClusterSettings(origin_connections=limit)
-    table.apply(Proposal(id="start", at=1, node="a", commands=(*map(Register, crew), UpdateSettings(policy))))
+    apply(table, Proposal(id="start", at=1, node="a", commands=(*map(Register, crew), UpdateSettings(policy))))
     views = [NodeView(member=one, report=GOOD, silent_for=0.1, online=True) for one in crew]
     for number, (which, split, mirrored) in enumerate(steps):
         urls = ("http://one/f", "http://two/f") if mirrored else (("http://one/f", "http://two/f")[which % 2],)
         text: list[Command] = [Submit(f"t{number}", TaskSpec(urls=urls, options={"split": str(split)}))]
         if which > 2 and (running := [task.id for task in table.tasks.values() if task.assigned_to]):
             text.append(Cancel(running[split % len(running)]))
-        table.apply(Proposal(id=f"s{number}", at=number, node="a", commands=tuple(text)))
+        apply(table, Proposal(id=f"s{number}", at=number, node="a", commands=tuple(text)))
         while commands := decide(table, views, number, node_timeout=NODE_TIMEOUT):
-            table.apply(
-                Proposal(id=f"d{number}-{len(table.recent_proposals)}", at=number, node="a", commands=tuple(commands))
+            apply(
+                table,
+                Proposal(id=f"d{number}-{len(table.recent_proposals)}", at=number, node="a", commands=tuple(commands)),
             )
         for origin in ("one:80", "two:80"):
             open_now = sum(
@@ -412,7 +415,7 @@ def test_large_decision_is_split_into_batches(tasks: int, slots: int) -> None:
     table = ClusterState()
     member = Member(id="a", name="name-a", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=slots)
     orders = (Submit(f"{n:016x}", SPEC) for n in range(tasks))
-    table.apply(Proposal(id="orders", at=0, node="a", commands=(Register(member), *orders)))
+    apply(table, Proposal(id="orders", at=0, node="a", commands=(Register(member), *orders)))
     situation = Situation(table, [NodeView(member=member, report=GOOD, silent_for=0.1, online=True)], 1)
     sizes = []
     while commands := situation.decide():

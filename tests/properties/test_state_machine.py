@@ -8,8 +8,9 @@ from msgspec import msgpack
 
 from ariacluster.domain.member import Member
 from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, Register
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from tests.support.invariants import Witness, check, derived
 
 from .strategies import START, Author, Step, histories
@@ -49,7 +50,7 @@ def test_same_proposals_give_the_same_state(history: list[Step]) -> None:
     first = run(history)
     other = ClusterState()
     for proposal in first.log:
-        other.apply(proposal)
+        apply(other, proposal)
     assert plain(other) == plain(first.table)
     assert derived(other) == derived(first.table)
 
@@ -63,7 +64,7 @@ def test_snapshot_at_any_point_makes_no_difference(history: list[Step], cuts: se
         if position in cuts:
             restored = through_a_snapshot(restored)
             check(restored)
-        assert straight.apply(proposal) == restored.apply(proposal)
+        assert apply(straight, proposal) == apply(restored, proposal)
         assert derived(straight) == derived(restored)
     assert plain(straight) == plain(restored)
     again = through_a_snapshot(restored)
@@ -80,7 +81,7 @@ def test_reading_the_queue_changes_nothing(history: list[Step], looks: set[int])
     for position, proposal in enumerate(log):
         if position in looks:
             list(leader.queue.walk(proposal.at))
-        assert leader.apply(proposal) == follower.apply(proposal)
+        assert apply(leader, proposal) == apply(follower, proposal)
         check(leader)
     assert plain(leader) == plain(follower)
     late = max(proposal.at for proposal in log) + 10**6

@@ -21,6 +21,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, TaskSpec, TaskState, spec_hash
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -43,7 +44,7 @@ from ariacluster_node.state.commands import (
     Start,
     Submit,
 )
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
 from ariacluster_node.storage.published_files import FileList
 from ariacluster_node.storage.safe_paths import remove
@@ -230,14 +231,14 @@ class World:
         if by.cut:
             return None
         self.log.append(Proposal(id=str(len(self.log)), at=len(self.log), node=by.id, commands=(command,)))
-        [outcome] = self.truth.apply(self.log[-1]).outcomes
+        [outcome] = apply(self.truth, self.log[-1]).outcomes
         for node in self.nodes:
             self.report_results(node)
         return outcome
 
     def report_results(self, node: Node) -> None:
         while not node.cut and node.applied < len(self.log):
-            node.table.apply(self.log[node.applied])
+            apply(node.table, self.log[node.applied])
             node.applied += 1
 
     async def happen(self, event: Event) -> None:

@@ -8,8 +8,8 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import to_text
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.commands import Refusal
-from ariacluster_node.state.state_machine import Change
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

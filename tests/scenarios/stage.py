@@ -18,6 +18,7 @@ from ariacluster.messages import to_text
 from ariacluster.units import format_wait
 from ariacluster_node.scheduler.decisions import candidates, decide
 from ariacluster_node.scheduler.placement import explain, origin_wait_reason
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Cancel,
     Command,
@@ -44,7 +45,6 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.serializers import event_message
-from ariacluster_node.state.state_machine import ClusterState
 from ariacluster_node.worker.reconcile import DeleteStaging, ReportFailed
 from tests.support.invariants import Witness
 from tests.support.node_model import NodeModel, result_of

@@ -6,9 +6,10 @@ from typing import Any
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FileEntry, Result, Task, TaskSpec, TaskState
 from ariacluster_node.files import copy_placement
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Complete, FilesDeleted, Proposal, Register, Submit
 from ariacluster_node.state.locations import holders_of
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from tests.support import full_scan
 
 LINK = ("http://origin/f",)
@@ -41,7 +42,7 @@ class DeliveryModel:
 
     def apply(self, *commands: Command) -> list[str | None]:
         """Return the code of each refusal."""
-        applied = self.table.apply(Proposal(id=str(next(self._numbers)), at=1, node="a", commands=commands))
+        applied = apply(self.table, Proposal(id=str(next(self._numbers)), at=1, node="a", commands=commands))
         assert not applied.faults
         full_scan.check(self.table)
         return [outcome.code if outcome else None for outcome in applied.outcomes]

@@ -7,8 +7,9 @@ from sortedcontainers import SortedDict
 
 from ariacluster.domain.duplicates import identities
 from ariacluster.domain.task import ASSIGNED, MAX_FAILURES, Task, TaskSpec, TaskState
+from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
-from ariacluster_node.state.state_machine import DROP_BATCH, MAX_REMEMBERED_PROPOSALS, ClusterState
+from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
 
 DAY_MS = 24 * 60 * 60 * 1000
 

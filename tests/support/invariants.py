@@ -25,6 +25,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message
 from ariacluster_node.state import retry
+from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -63,7 +64,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
-from ariacluster_node.state.state_machine import ApplyResult, Change, ClusterState
+from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.credentials import with_links
 from tests.support.full_scan import DAY_MS, check, derived, fetched, servers
 
@@ -100,9 +101,9 @@ class Witness:
         self._worth_telling = Counter[tuple[str, str]]()
 
     def apply(self, proposal: Proposal) -> ApplyResult:
-        """`ClusterState.apply`, checked before, during and after."""
+        """`state_machine.apply`, checked before, during and after."""
         rows = dict(self.table.tasks)
-        applied = self.table.apply(proposal)
+        applied = apply(self.table, proposal)
         self.log.append(proposal)
         if (answered := self._answered.get(proposal.id)) is not None:
             assert applied == ApplyResult(answered.outcomes), "a repeated proposal changes nothing and answers the same"

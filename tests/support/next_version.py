@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from ariacluster_node.state import commands, state_machine
-from ariacluster_node.state.store import StateStore
+from ariacluster_node.state.cluster_state import ClusterState
 
 
 class Shout(msgspec.Struct, frozen=True, tag="shout"):
@@ -17,7 +17,7 @@ class Shout(msgspec.Struct, frozen=True, tag="shout"):
     name: str
 
 
-def _shout(rows: StateStore, command: Shout, _at: int) -> commands.Outcome:
+def _shout(rows: ClusterState, command: Shout, _at: int) -> commands.Outcome:
     rows.put_member(msgspec.structs.replace(rows.members[command.node], name=command.name))
     return None
 

@@ -8,8 +8,8 @@ from ariacluster.domain.task import FINAL, FileEntry, Result, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import retry
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, HandoffDone, Start
-from ariacluster_node.state.state_machine import ClusterState
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.worker.reconcile import (
     Action,

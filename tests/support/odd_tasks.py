@@ -10,6 +10,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Document, FailureKind, FileEntry, Result, Task, TaskSpec, TaskState, spec_hash
 from ariacluster_node.state import log_codec
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -29,7 +30,7 @@ from ariacluster_node.state.commands import (
     Submit,
 )
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 SIGNS = (
     *"aZ09-._~%:@[]!$&'()*+,;=/?#\\\"<>^`{|}",
@@ -166,7 +167,7 @@ def log_of(tasks: int, *, events: int, seed: int) -> list[bytes]:
     def propose(*commands: Command) -> None:
         proposal = Proposal(id=f"{len(log):x}", at=10**12 + 1000 * len(log), node="a", commands=commands)
         log.append(log_codec.encode_proposal(proposal))
-        table.apply(proposal)
+        apply(table, proposal)
 
     propose(*(Register(Member(id=n, name=odd.text(), address="::1", port=1, raft_address="a:1")) for n in "ab"))
     for number in range(tasks):

@@ -13,10 +13,11 @@ import msgspec
 
 from ariacluster.domain.task import name_of
 from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Proposal
 from ariacluster_node.state.merge import export_commands
 from ariacluster_node.state.serializers import history_entry, task_resource
-from ariacluster_node.state.state_machine import ApplyResult, ClusterState
+from ariacluster_node.state.state_machine import ApplyResult, apply
 
 RESTART_EVERY = 400
 """Log entries."""
@@ -56,7 +57,7 @@ def replay(log: Iterable[bytes]) -> list[str]:
     recorder, table = Recorder(), ClusterState()
     for number, entry in enumerate(log, 1):
         proposal = log_codec.decode_proposal(entry)
-        recorder.take(table, table.apply(proposal), proposal)
+        recorder.take(table, apply(table, proposal), proposal)
         if number % RESTART_EVERY == 0:
             table = recorder.save(table)
     table = recorder.save(table)
@@ -65,7 +66,7 @@ def replay(log: Iterable[bytes]) -> list[str]:
         received = log_codec.decode_proposal(
             log_codec.encode_proposal(Proposal(id=f"merge {number}", at=1, node="a", commands=commands))
         )
-        recorder.take(other, other.apply(received), received)
+        recorder.take(other, apply(other, received), received)
     assert other.tasks.keys() == table.tasks.keys()
     assert all(name_of(other.tasks[task_id]) == name_of(row) for task_id, row in table.tasks.items())
     recorder.save(other)

@@ -12,8 +12,9 @@ from aiohttp import web
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster_node.aria2_rpc.json_rpc import notification
 from ariacluster_node.aria2_rpc.lists import is_active
+from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.state_machine import ApplyResult, Change, ClusterState
+from ariacluster_node.state.state_machine import ApplyResult
 
 MAX_WAITING = 10_000
 """Limit of messages queued for a client. One that reads too slowly is disconnected."""

@@ -27,11 +27,12 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge import export_commands, without_history
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
 from ariacluster_node.system.node_info import Membership, NodeInfo
@@ -381,7 +382,7 @@ def _combined(table: ClusterState, older: ClusterState, of: str) -> ClusterState
     bring the rows of `older`, so it must be imported in any case."""
     both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
     both.successor = None
-    both.apply(Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, of))))
+    apply(both, Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, of))))
     both.recent_proposals.pop("together")
     return both
 

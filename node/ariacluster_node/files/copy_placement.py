@@ -11,10 +11,10 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyOf, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import DropLocation, Remove
 from ariacluster_node.state.delivery_rules import ALL, targets
 from ariacluster_node.state.locations import holders_of, size_of, sources_of
-from ariacluster_node.state.store import INACTIVE, StateStore
 
 MIN_FOLLOWED_BYTES = 8_000_000
 """Larger files are copied while they still download. Smaller ones would only keep a slot busy."""
@@ -44,7 +44,7 @@ def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
     return {one.id: max(0, one.free) for one in candidates if not (one.unavailable_reason or one.view.member.witness)}
 
 
-def is_in_progress(table: StateStore, task: Task, candidates: Iterable[Candidate]) -> bool:
+def is_in_progress(table: ClusterState, task: Task, candidates: Iterable[Candidate]) -> bool:
     """Return whether the locations of a task are about to change without user action."""
     copies = table.copies_of(task.id)
     if not copies and task.id not in table.deliveries:
@@ -55,7 +55,7 @@ def is_in_progress(table: StateStore, task: Task, candidates: Iterable[Candidate
     return bool(cleanup) or any(node in free for node in (*active, *(member.id for member in copy_to)))
 
 
-def plan(table: StateStore, task: Task, free: Mapping[str, int]) -> Plan:
+def plan(table: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
     """Decide the next steps. `free`: see `free_space`.
 
     A lost node does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
@@ -95,7 +95,7 @@ def plan(table: StateStore, task: Task, free: Mapping[str, int]) -> Plan:
 
 
 def _leave_first_node(
-    table: StateStore, task: Task, named: Collection[Member], number: int, online: Collection[str]
+    table: ClusterState, task: Task, named: Collection[Member], number: int, online: Collection[str]
 ) -> list[DropLocation]:
     """Delete the files on the node that downloaded them, once all `named` nodes and at least `number` others have them."""
     holders = holders_of(task, table.members).values()

@@ -29,9 +29,9 @@ from ariacluster_node.scheduler.placement import (
     estimated_size,
     penalties,
 )
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Move, Release, UseSpare
 from ariacluster_node.state.queue import Origins, overtakes
-from ariacluster_node.state.store import StateStore
 
 MAX_COMMANDS = 64
 """Commands per decision. Each has about 200 bytes, so a proposal stays well below 32 KB."""
@@ -68,7 +68,7 @@ LONG_HOLD_MS = 10_000
 """If an origin is on hold for longer than this, its waiting tasks give up their slots."""
 
 
-def candidates(table: StateStore, nodes: Iterable[NodeView]) -> list[Candidate]:
+def candidates(table: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
     """Return the members with their load as placement sees it."""
     views = list(nodes)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
@@ -86,7 +86,7 @@ def candidates(table: StateStore, nodes: Iterable[NodeView]) -> list[Candidate]:
     ]
 
 
-def _received_bytes(table: StateStore, view: NodeView) -> int:
+def _received_bytes(table: ClusterState, view: NodeView) -> int:
     """Return the bytes that the node already has of its tasks of known size."""
     if (report := view.report) is None:
         return 0
@@ -95,7 +95,7 @@ def _received_bytes(table: StateStore, view: NodeView) -> int:
 
 
 def decide(
-    table: StateStore, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
+    table: ClusterState, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
 ) -> list[Command]:
     """Return the commands to propose now (`now` in ms, `node_timeout` in seconds), at most `MAX_COMMANDS`; call again
     for more.
@@ -110,7 +110,7 @@ class _Decision:
     """One decision. It keeps track of its own assignments, which the state does not have yet."""
 
     def __init__(
-        self, table: StateStore, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
+        self, table: ClusterState, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
     ) -> None:
         self._guard = guard
         self._table = table

@@ -13,9 +13,9 @@ from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS
-from ariacluster_node.state.store import StateStore
 
 PREFETCH_TASKS = 2
 """Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is
@@ -307,7 +307,7 @@ def _waiting_reason(task: Task, now: int) -> str:
     )
 
 
-def origin_wait_reason(table: StateStore, task: Task, now: int) -> str:
+def origin_wait_reason(table: ClusterState, task: Task, now: int) -> str:
     """Return why the task's origins cannot be used now, as a sentence, or empty if they can."""
     if away := _unreachable_reason(table, task, now):
         return away
@@ -320,7 +320,7 @@ def origin_wait_reason(table: StateStore, task: Task, now: int) -> str:
     return ""
 
 
-def _unreachable_reason(table: StateStore, task: Task, now: int) -> str:
+def _unreachable_reason(table: ClusterState, task: Task, now: int) -> str:
     """Return a sentence if no node can reach the task's servers, with the time of the next attempt."""
     if not table.absences:
         return ""

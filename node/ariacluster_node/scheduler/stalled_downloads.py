@@ -7,8 +7,8 @@ from ariacluster.messages import message
 from ariacluster.units import format_wait
 from ariacluster_node.aria2.crashes import AttemptRef
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Withdraw
-from ariacluster_node.state.store import StateStore
 
 MIN_PROGRESS_BYTES = 64 * 1024
 """Fewer bytes don't count as progress: some servers send a byte per second."""
@@ -40,7 +40,7 @@ class StallTracker:
         return now - self._marks[run][1] if run in self._marks else 0.0
 
     def release_slots(
-        self, table: StateStore, node: str, running: Mapping[AttemptRef, Download], now: float
+        self, table: ClusterState, node: str, running: Mapping[AttemptRef, Download], now: float
     ) -> list[Withdraw]:
         """Return commands that free one slot for each waiting task, beginning with the download that stalled first."""
         timeout = table.settings.stall_timeout
@@ -57,7 +57,7 @@ class StallTracker:
         ]
 
 
-def _count_waiting(table: StateStore, member: Member) -> int:
+def _count_waiting(table: ClusterState, member: Member) -> int:
     """Return how many tasks wait for a slot of this node. Unassigned tasks count as one, so that slots are released
     one at a time."""
     return table.idle_count(member.id) or int(

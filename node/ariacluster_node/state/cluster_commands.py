@@ -1,4 +1,4 @@
-"""Handlers of the commands about members, settings and whole clusters. Called only by `ClusterState.apply`.
+"""Handlers of the commands about members, settings and whole clusters. Called only by `state_machine.apply`.
 
 Each takes the state, the command and the proposer's time (ms), and returns None or the reason why nothing changed.
 """
@@ -14,6 +14,7 @@ from ariacluster.domain.settings import settings_hash
 from ariacluster.domain.traffic_usage import add_usage, merge_usage
 from ariacluster.messages import message
 from ariacluster_node.state import deadlines, merge
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Drain,
     ImportCluster,
@@ -39,10 +40,9 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.state.store import StateStore
 
 
-def _register(state: StateStore, command: Register, at: int) -> Outcome:
+def _register(state: ClusterState, command: Register, at: int) -> Outcome:
     known = state.members.get(command.member.id)
     state.put_member(
         command.member.registered(known) if known else msgspec.structs.replace(command.member, joined_at=at)
@@ -54,7 +54,7 @@ def _register(state: StateStore, command: Register, at: int) -> Outcome:
     return None
 
 
-def _unregister(state: StateStore, command: Unregister, _at: int) -> Outcome:
+def _unregister(state: ClusterState, command: Unregister, _at: int) -> Outcome:
     member = state.members.get(command.node)
     if member is None:
         return _no_such_node(command.node)
@@ -65,32 +65,32 @@ def _unregister(state: StateStore, command: Unregister, _at: int) -> Outcome:
     return None
 
 
-def _mark_lost(state: StateStore, command: MarkLost, _at: int) -> Outcome:
+def _mark_lost(state: ClusterState, command: MarkLost, _at: int) -> Outcome:
     return _update_member(
         state, command.node, Kind.NODE_LOST if command.since else Kind.NODE_BACK, lost_since=command.since
     )
 
 
-def _release_vote(state: StateStore, command: ReleaseVote, _at: int) -> Outcome:
+def _release_vote(state: ClusterState, command: ReleaseVote, _at: int) -> Outcome:
     return _update_member(state, command.node, Kind.NODE_STOPPED, vote_released=True)
 
 
-def _drain(state: StateStore, command: Drain, _at: int) -> Outcome:
+def _drain(state: ClusterState, command: Drain, _at: int) -> Outcome:
     return _update_member(state, command.node, Kind.NODE_DRAINED, drain_until=command.until)
 
 
-def _undrain(state: StateStore, command: Undrain, _at: int) -> Outcome:
+def _undrain(state: ClusterState, command: Undrain, _at: int) -> Outcome:
     return _update_member(state, command.node, Kind.NODE_UNDRAINED, drain_until=None)
 
 
-def _set_node_limits(state: StateStore, command: SetNodeLimits, _at: int) -> Outcome:
+def _set_node_limits(state: ClusterState, command: SetNodeLimits, _at: int) -> Outcome:
     known = state.members.get(command.node)
     if known is not None and command.expected not in (None, known.limits):
         return Refusal("conflict", message("refused.limits_changed", node=known.name))
     return _update_member(state, command.node, Kind.NODE_LIMITS_CHANGED, limits=command.limits)
 
 
-def _update_member(state: StateStore, node: str, kind: Kind, **fields: Any) -> Outcome:
+def _update_member(state: ClusterState, node: str, kind: Kind, **fields: Any) -> Outcome:
     known = state.members.get(node)
     if known is None:
         return _no_such_node(node)
@@ -104,19 +104,19 @@ def _no_such_node(node: str) -> Refusal:
     return Refusal("not_found", message("refused.no_node", node=node))
 
 
-def _record_leader(state: StateStore, command: RecordLeader, _at: int) -> Outcome:
+def _record_leader(state: ClusterState, command: RecordLeader, _at: int) -> Outcome:
     if command.term > state.term:
         state.term = command.term
         state.note(Kind.LEADER_ELECTED, command.node, str(command.term))
     return None
 
 
-def _record_incident(state: StateStore, command: RecordIncident, _at: int) -> Outcome:
+def _record_incident(state: ClusterState, command: RecordIncident, _at: int) -> Outcome:
     state.note(command.kind, command.node, command.detail, max(0, command.age_ms), state.tasks.get(command.task))
     return None
 
 
-def _update_settings(state: StateStore, command: UpdateSettings, _at: int) -> Outcome:
+def _update_settings(state: ClusterState, command: UpdateSettings, _at: int) -> Outcome:
     if command.expected_hash not in (0, settings_hash(state.settings)):
         return Refusal("conflict", message("refused.settings_changed"))
     if changed := command.settings.changed_fields(state.settings):
@@ -128,19 +128,19 @@ def _update_settings(state: StateStore, command: UpdateSettings, _at: int) -> Ou
     return None
 
 
-def _record_usage(state: StateStore, command: RecordUsage, _at: int) -> Outcome:
+def _record_usage(state: ClusterState, command: RecordUsage, _at: int) -> Outcome:
     state.usage = add_usage(state.usage, command.usage)
     return None
 
 
-def _mark_notified(state: StateStore, command: MarkNotified, _at: int) -> Outcome:
+def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outcome:
     if state.notified.get(command.target) != command.expected:
         return Refusal("conflict", "refused.notifications")
     state.notified = state.notified | {command.target: command.seq}
     return None
 
 
-def _import_member(state: StateStore, command: ImportMember, at: int) -> Outcome:
+def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
     if known is None:
         state.put_member(msgspec.structs.replace(member, joined_at=at))
@@ -149,7 +149,7 @@ def _import_member(state: StateStore, command: ImportMember, at: int) -> Outcome
     return None
 
 
-def _import_cluster(state: StateStore, command: ImportCluster, at: int) -> Outcome:
+def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Outcome:
     if command.cluster in state.merged_clusters:
         return None
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
@@ -164,17 +164,17 @@ def _import_cluster(state: StateStore, command: ImportCluster, at: int) -> Outco
     return None
 
 
-def _import_history(state: StateStore, command: ImportHistory, _at: int) -> Outcome:
+def _import_history(state: ClusterState, command: ImportHistory, _at: int) -> Outcome:
     state.history = state.history.with_earlier(command.entries)
     return None
 
 
-def _import_usage(state: StateStore, command: ImportUsage, _at: int) -> Outcome:
+def _import_usage(state: ClusterState, command: ImportUsage, _at: int) -> Outcome:
     state.usage = merge_usage(state.usage, command.usage)
     return None
 
 
-def _import_task(state: StateStore, command: ImportTask, _at: int) -> Outcome:
+def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
     if command.row.id in state.removed_ids:
         return Refusal("task_removed", message("refused.import_removed", id=command.row.id))
     if not merge.has_valid_counters(command.row):
@@ -189,7 +189,7 @@ def _import_task(state: StateStore, command: ImportTask, _at: int) -> Outcome:
     return None
 
 
-def _import_removals(state: StateStore, command: ImportRemovals, _at: int) -> Outcome:
+def _import_removals(state: ClusterState, command: ImportRemovals, _at: int) -> Outcome:
     for task_id in command.tasks:
         if (task := state.tasks.get(task_id)) is not None:
             state.drop(task, delete_files_on=command.deletions.get(task_id, ""))
@@ -198,20 +198,20 @@ def _import_removals(state: StateStore, command: ImportRemovals, _at: int) -> Ou
     return None
 
 
-def _record_merge(state: StateStore, command: RecordMerge, _at: int) -> Outcome:
+def _record_merge(state: ClusterState, command: RecordMerge, _at: int) -> Outcome:
     state.merged_clusters = state.merged_clusters | {
         command.cluster: command.complete or state.merged_clusters.get(command.cluster, False)
     }
     return None
 
 
-def _merge_into(state: StateStore, command: MergeInto, _at: int) -> Outcome:
+def _merge_into(state: ClusterState, command: MergeInto, _at: int) -> Outcome:
     state.successor = command.membership
     state.note(Kind.CLUSTER_MERGED, detail=command.membership.cluster_id)
     return None
 
 
-HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     Register: _register,
     Unregister: _unregister,
     MarkLost: _mark_lost,

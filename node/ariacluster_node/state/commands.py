@@ -372,7 +372,7 @@ class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
 class ImportRemovals(msgspec.Struct, frozen=True, tag="import_removals"):
     """Record tasks that were removed in another cluster, so that no other member of that cluster brings them back.
 
-    `deletions`: see `StateStore.removed_ids`.
+    `deletions`: see `ClusterState.removed_ids`.
     """
 
     tasks: tuple[str, ...]

@@ -8,19 +8,19 @@ import msgspec
 
 from ariacluster.domain.task import TaskState
 from ariacluster_node.state import retry
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Outcome, RewindDeadlines
-from ariacluster_node.state.store import StateStore
 
 MAX_SKEW_MS = 10_000
 """Clocks that differ by less than this are right: reports take a moment, and no deadline needs to be more exact."""
 
 
-def check(state: StateStore, now: int) -> RewindDeadlines | None:
+def check(state: ClusterState, now: int) -> RewindDeadlines | None:
     """Return the command if the state was changed in the future. Two right clocks may be off in opposite directions."""
     return RewindDeadlines(retry.longest_backoff(state.settings)) if state.latest_at > now + 2 * MAX_SKEW_MS else None
 
 
-def rewind(state: StateStore, command: RewindDeadlines, at: int) -> Outcome:
+def rewind(state: ClusterState, command: RewindDeadlines, at: int) -> Outcome:
     """Make retries and pauses due now. Longer ones, which a server has asked for, and drains keep the time that was left."""
     back = max(0, state.latest_at - at)
 

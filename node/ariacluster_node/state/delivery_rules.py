@@ -10,7 +10,7 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.state.store import StateStore
+from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"
 """`deliver_to`: every node. Otherwise it is the name or id of a node, or a tag (`KEY=VALUE`) that several nodes may have."""
@@ -38,7 +38,7 @@ def parse_rules(text: str) -> list[Rule]:
     return rules
 
 
-def with_defaults(spec: TaskSpec, table: StateStore) -> TaskSpec:
+def with_defaults(spec: TaskSpec, table: ClusterState) -> TaskSpec:
     """Return a new task with its own delivery, else with that of the first rule for one of its tags, else with that of the
     settings. Raises `InvalidInput` if its own matches no node."""
     if spec.deliver_to is not None:

@@ -14,8 +14,8 @@ from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind,
 from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state import retry as aria2_errors
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
-from ariacluster_node.state.store import StateStore
 
 MAX_HOLD_MS = 24 * 3_600_000
 """Longest time that an origin can be on hold, whatever it asks for."""
@@ -24,7 +24,7 @@ MAX_DELAY_MS = 365 * MAX_HOLD_MS
 """Limit for the delays in a verdict, which is untrusted input."""
 
 
-def with_verdict(state: StateStore, command: Command, at: int) -> Command:
+def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
     """Return the command with a verdict if it ends a running attempt with a failure; any other one as it is."""
     if isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
         task = state.current(command.task, command.attempt)
@@ -33,7 +33,7 @@ def with_verdict(state: StateStore, command: Command, at: int) -> Command:
     return command
 
 
-def _judge(state: StateStore, task: Task, command: Fail | Release, at: int) -> Verdict:
+def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) -> Verdict:
     settings = state.settings
     if isinstance(command, Release):
         failure, discard, origin_delays = _failure(task, command, at, 0), False, []
@@ -77,7 +77,7 @@ def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failur
     return lost
 
 
-def fail(state: StateStore, command: Fail, at: int) -> Outcome:
+def fail(state: ClusterState, command: Fail, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -90,7 +90,7 @@ def fail(state: StateStore, command: Fail, at: int) -> Outcome:
     return _end_attempt(state, task, command, verdict, at)
 
 
-def release(state: StateStore, command: Release, at: int) -> Outcome:
+def release(state: ClusterState, command: Release, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -101,7 +101,7 @@ def release(state: StateStore, command: Release, at: int) -> Outcome:
     return state.move(task, "release", at, reason=command.message, not_before=0)
 
 
-def _end_attempt(state: StateStore, task: Task, command: Fail | Release, verdict: Verdict, at: int) -> Outcome:
+def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdict: Verdict, at: int) -> Outcome:
     earlier = task.failures
     if verdict.clears_crashes:
         earlier = tuple(msgspec.structs.replace(known, ran=-1) for known in earlier)
@@ -120,7 +120,7 @@ def _limit_delay(ms: int) -> int:
     return max(0, min(ms, MAX_DELAY_MS))
 
 
-def _next_hold(state: StateStore, origin: str, at: int) -> Origin:
+def _next_hold(state: ClusterState, origin: str, at: int) -> Origin:
     """Return the origin's hold with one more failure. Failures during one hold count once."""
     known = state.origins.get(origin)
     if known is None or known.until + FORGIVEN_AFTER_MS < at:
@@ -128,7 +128,7 @@ def _next_hold(state: StateStore, origin: str, at: int) -> Origin:
     return Origin(known.until, known.strikes + (known.until <= at))
 
 
-def _throttle_origins(state: StateStore, delays: dict[str, int], at: int) -> None:
+def _throttle_origins(state: ClusterState, delays: dict[str, int], at: int) -> None:
     """Put the origins on hold for all nodes."""
     holds = {origin: hold for origin, hold in state.origins.items() if hold.until + FORGIVEN_AFTER_MS >= at}
     for origin, delay in delays.items():
@@ -137,7 +137,7 @@ def _throttle_origins(state: StateStore, delays: dict[str, int], at: int) -> Non
     state.origins = holds
 
 
-def _next_absence(state: StateStore, origin: str, task: Task, at: int) -> Absence:
+def _next_absence(state: ClusterState, origin: str, task: Task, at: int) -> Absence:
     """Like `_next_hold`, for an origin that the task's node cannot reach."""
     known = state.absences.get(origin, {}).get(task.node or "")
     if known is None or not known.strikes or known.until + FORGIVEN_AFTER_MS < at:
@@ -145,7 +145,7 @@ def _next_absence(state: StateStore, origin: str, task: Task, at: int) -> Absenc
     return Absence(known.until, known.strikes + (known.until <= at), known.since)
 
 
-def _record_unreachable(state: StateStore, task: Task, delays: dict[str, int], at: int) -> None:
+def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], at: int) -> None:
     """Record that the task's node cannot reach the origins, and when it may try again."""
     unreachable = dict(state.absences)
     for oldest in list(islice(unreachable, 2)):  # one more than is added below
@@ -158,7 +158,7 @@ def _record_unreachable(state: StateStore, task: Task, delays: dict[str, int], a
     state.absences = unreachable
 
 
-def send_probe(state: StateStore, task: Task, node: str, at: int) -> None:
+def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
     """If the task's origins were unreachable, record that this task tests whether `node` can reach them now."""
     origins = origins_of(task.spec)
     if state.access_of(node, origins, at) is not Access.FREE:
@@ -169,7 +169,7 @@ def send_probe(state: StateStore, task: Task, node: str, at: int) -> None:
         }
 
 
-def record_reachable(state: StateStore, task: Task, at: int) -> None:
+def record_reachable(state: ClusterState, task: Task, at: int) -> None:
     """An origin has responded to the task's node. If it was unreachable, let the other nodes try again, too."""
     for origin in origins_of(task.spec):
         absences = state.absences.get(origin, {})

@@ -9,16 +9,16 @@ import msgspec
 from ariacluster.domain.task import NO_DATA, CopyOf, Location, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
+from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import DropLocation, FilesDeleted, Outcome, Refusal, Remove, RevokeLinks, UseOrigin
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.locations import holders_of, locations_of, sources_of, with_locations
-from ariacluster_node.state.store import INACTIVE, StateStore
 
 MAX_SOURCES = 8
 """Tasks with the same link that are considered as a source. There may be thousands."""
 
 
-def original_of(state: StateStore, copy_of: CopyOf, node: str) -> Task | Refusal:
+def original_of(state: ClusterState, copy_of: CopyOf, node: str) -> Task | Refusal:
     """Return the task that a new task copies to `node`, or the reason why that copy is useless."""
     original = state.find(copy_of.task)
     if isinstance(original, Refusal):
@@ -37,7 +37,7 @@ def original_of(state: StateStore, copy_of: CopyOf, node: str) -> Task | Refusal
     return original
 
 
-def source_for(state: StateStore, spec: TaskSpec, *, reject_duplicate: bool) -> str | Refusal:
+def source_for(state: ClusterState, spec: TaskSpec, *, reject_duplicate: bool) -> str | Refusal:
     """Return the id of a completed task whose file a new task can copy if the origin confirms it; empty if there is none.
 
     With `reject_duplicate`, refuse the new task unless it asks for other nodes than those that have the file.
@@ -53,7 +53,7 @@ def source_for(state: StateStore, spec: TaskSpec, *, reject_duplicate: bool) -> 
     return ""
 
 
-def _is_where_wanted(state: StateStore, task: Task, spec: TaskSpec) -> bool:
+def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
     holders = sources_of(task, state.members)
     if (spec.node, spec.tags, spec.deliver_to) == (task.spec.node, task.spec.tags, task.spec.deliver_to):
         return bool(holders)  # the same request, wherever its files have moved since
@@ -62,7 +62,7 @@ def _is_where_wanted(state: StateStore, task: Task, spec: TaskSpec) -> bool:
     return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
 
 
-def add_location(state: StateStore, task_id: str) -> Outcome:
+def add_location(state: ClusterState, task_id: str) -> Outcome:
     """If this completed task is a copy, turn it into a location of its original."""
     copy = state.tasks[task_id]
     original = state.tasks.get(copy.spec.copy_of.task) if copy.spec.copy_of else None
@@ -82,7 +82,7 @@ def add_location(state: StateStore, task_id: str) -> Outcome:
     return None
 
 
-def without_files(state: StateStore, task: Task) -> Task:
+def without_files(state: ClusterState, task: Task) -> Task:
     """Return a completed task as it downloads its files again: on any node, if it was pinned to one that is gone."""
     can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
     spec = task.spec if can_run else msgspec.structs.replace(task.spec, node=None)
@@ -93,7 +93,7 @@ def _totals(task: Task) -> tuple[int, int] | None:
     return (task.result.total_bytes, task.result.file_count) if task.result else None
 
 
-def _drop_location(state: StateStore, command: DropLocation, _at: int) -> Outcome:
+def _drop_location(state: ClusterState, command: DropLocation, _at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -106,7 +106,7 @@ def _drop_location(state: StateStore, command: DropLocation, _at: int) -> Outcom
     return None
 
 
-def _without(state: StateStore, task: Task, location: Location, *, delete: bool) -> Task:
+def _without(state: ClusterState, task: Task, location: Location, *, delete: bool) -> Task:
     """Return the task without this location. `delete`: its node has to delete the files."""
     task = with_locations(task, [place for place in locations_of(task) if place != location])
     if delete and location.key == task.id:
@@ -116,7 +116,7 @@ def _without(state: StateStore, task: Task, location: Location, *, delete: bool)
     return task
 
 
-def _remove(state: StateStore, command: Remove, _at: int) -> Outcome:
+def _remove(state: ClusterState, command: Remove, _at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -131,21 +131,21 @@ def _remove(state: StateStore, command: Remove, _at: int) -> Outcome:
     return None
 
 
-def _files_deleted(state: StateStore, command: FilesDeleted, _at: int) -> Outcome:
+def _files_deleted(state: ClusterState, command: FilesDeleted, _at: int) -> Outcome:
     if (task := state.tasks.get(command.task)) is not None and task.delete_on:
         state.put(msgspec.structs.replace(task, delete_on=""))
     state.note_files_deleted(command.task)
     return None
 
 
-def _use_origin(state: StateStore, command: UseOrigin, at: int) -> Outcome:
+def _use_origin(state: ClusterState, command: UseOrigin, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
     return state.move(task, "release", at, reason=command.message, source="", **NO_DATA, size=0, validator="")
 
 
-def _revoke_links(state: StateStore, command: RevokeLinks, _at: int) -> Outcome:
+def _revoke_links(state: ClusterState, command: RevokeLinks, _at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -153,7 +153,7 @@ def _revoke_links(state: StateStore, command: RevokeLinks, _at: int) -> Outcome:
     return None
 
 
-HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     Remove: _remove,
     DropLocation: _drop_location,
     FilesDeleted: _files_deleted,

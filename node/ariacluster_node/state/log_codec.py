@@ -7,9 +7,9 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput, UnsupportedCommand
 from ariacluster.domain.task import Task
 from ariacluster_node.state import snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Proposal
 from ariacluster_node.state.snapshot import Head, Part, Snapshot, TaskIdentity, TasksPart
-from ariacluster_node.state.state_machine import ClusterState
 
 LARGE_CHUNK = 4 * 1024 * 1024
 """Bytes. Larger chunks are split: 256 tasks may have long histories, and the snapshot format does not allow chunks of

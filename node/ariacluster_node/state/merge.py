@@ -7,6 +7,7 @@ import msgspec
 
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Command,
     ImportCluster,
@@ -17,7 +18,6 @@ from ariacluster_node.state.commands import (
     ImportUsage,
     RecordMerge,
 )
-from ariacluster_node.state.store import StateStore
 
 _STATE_ORDER = (
     TaskState.PENDING,
@@ -73,7 +73,7 @@ EVENTS_PER_COMMAND = 8
 """An event has less than 4 KB."""
 
 
-def export_commands(table: StateStore, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
+def export_commands(table: ClusterState, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
     """Return the commands that import everything in `table`, the state of the cluster `cluster_id`, into another
     cluster. `recovered`: that one replaces it, and continues its history.
 

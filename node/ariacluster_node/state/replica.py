@@ -23,9 +23,10 @@ from ariacluster.domain.task import Task
 from ariacluster.messages import message
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus
 from ariacluster_node.state import log_codec, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Outcome, Proposal, Refusal, required_version
 from ariacluster_node.state.failure_commands import with_verdict
-from ariacluster_node.state.state_machine import ApplyResult, ClusterState
+from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
 
 MAX_CLIENT_CHARS = 64
@@ -98,7 +99,7 @@ class Replica:
             # No node can read it, so skipping it keeps the copies equal.
             log.error("log entry skipped", index=index, reason=error.detail)
             return
-        applied = self.table.apply(proposal)
+        applied = apply(self.table, proposal)
         if applied.faults:
             log.error(
                 "commands failed because of a bug, please report it",

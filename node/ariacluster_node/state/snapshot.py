@@ -18,9 +18,8 @@ from ariacluster.domain.origin_servers import Absence, Origin
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster_node.state.cluster_state import ClusterState, check_indexable
 from ariacluster_node.state.commands import Outcome
-from ariacluster_node.state.state_machine import ClusterState
-from ariacluster_node.state.store import check_indexable
 from ariacluster_node.system.node_info import Membership
 
 SCHEMA = 8

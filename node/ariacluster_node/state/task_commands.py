@@ -1,4 +1,4 @@
-"""Handlers of the commands about tasks. Called only by `ClusterState.apply`.
+"""Handlers of the commands about tasks. Called only by `state_machine.apply`.
 
 Each takes the state, the command and the proposer's time (ms), and returns None or the reason why nothing changed.
 """
@@ -21,6 +21,7 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -49,7 +50,6 @@ from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.file_commands import add_location, original_of, source_for, without_files
 from ariacluster_node.state.locations import holders_of, size_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
-from ariacluster_node.state.store import StateStore
 from ariacluster_node.system import credentials
 
 MAX_TASKS = 250_000
@@ -59,7 +59,7 @@ MAX_SPEC_BYTES = 256 * 1024 * 1024
 """Limit of the size of all requested tasks, for the same reason."""
 
 
-def _submit(state: StateStore, command: Submit, at: int) -> Outcome:
+def _submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     known = state.tasks.get(command.task)
     if known is not None:
         is_repeated = known.spec == command.spec or known.request_hash == command.request_hash != 0
@@ -103,7 +103,7 @@ def _submit(state: StateStore, command: Submit, at: int) -> Outcome:
     return None
 
 
-def _set_file_info(state: StateStore, command: SetFileInfo, at: int) -> Outcome:
+def _set_file_info(state: ClusterState, command: SetFileInfo, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -118,7 +118,7 @@ def _set_file_info(state: StateStore, command: SetFileInfo, at: int) -> Outcome:
     return None
 
 
-def _assign(state: StateStore, command: Assign, at: int) -> Outcome:
+def _assign(state: ClusterState, command: Assign, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -128,7 +128,7 @@ def _assign(state: StateStore, command: Assign, at: int) -> Outcome:
     return None
 
 
-def _move(state: StateStore, command: Move, at: int) -> Outcome:
+def _move(state: ClusterState, command: Move, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -141,7 +141,7 @@ def _move(state: StateStore, command: Move, at: int) -> Outcome:
     return state.move(task, "move", at, **_placed(task, command))
 
 
-def _refuse_assignment(state: StateStore, command: Assign | Move, task: Task) -> Outcome:
+def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
     if command.attempt != task.attempt + 1:
         return Refusal(
             "stale_attempt",
@@ -168,7 +168,7 @@ def _placed(task: Task, command: Assign | Move) -> dict[str, Any]:
     }
 
 
-def _handoff_done(state: StateStore, command: HandoffDone, _at: int) -> Outcome:
+def _handoff_done(state: ClusterState, command: HandoffDone, _at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -177,7 +177,7 @@ def _handoff_done(state: StateStore, command: HandoffDone, _at: int) -> Outcome:
     return None
 
 
-def _start(state: StateStore, command: Start, at: int) -> Outcome:
+def _start(state: ClusterState, command: Start, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -190,7 +190,7 @@ def _start(state: StateStore, command: Start, at: int) -> Outcome:
     return None
 
 
-def _complete(state: StateStore, command: Complete, at: int) -> Outcome:
+def _complete(state: ClusterState, command: Complete, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -214,7 +214,7 @@ def _complete(state: StateStore, command: Complete, at: int) -> Outcome:
     ) or add_location(state, task.id)
 
 
-def _complete_earlier(state: StateStore, command: CompleteEarlier, at: int) -> Outcome:
+def _complete_earlier(state: ClusterState, command: CompleteEarlier, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -230,7 +230,7 @@ def _complete_earlier(state: StateStore, command: CompleteEarlier, at: int) -> O
     ) or add_location(state, task.id)
 
 
-def _withdraw(state: StateStore, command: Withdraw, at: int) -> Outcome:
+def _withdraw(state: ClusterState, command: Withdraw, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -240,7 +240,7 @@ def _withdraw(state: StateStore, command: Withdraw, at: int) -> Outcome:
     )
 
 
-def _use_spare(state: StateStore, command: UseSpare, at: int) -> Outcome:
+def _use_spare(state: ClusterState, command: UseSpare, at: int) -> Outcome:
     task = state.current(command.task, command.attempt)
     if isinstance(task, Refusal):
         return task
@@ -251,12 +251,12 @@ def _use_spare(state: StateStore, command: UseSpare, at: int) -> Outcome:
     return state.move(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
 
 
-def _pause(state: StateStore, command: Pause, at: int) -> Outcome:
+def _pause(state: ClusterState, command: Pause, at: int) -> Outcome:
     task = state.find(command.task)
     return task if isinstance(task, Refusal) else state.move(task, "pause", at, reason="", not_before=0)
 
 
-def _resume(state: StateStore, command: Resume, at: int) -> Outcome:
+def _resume(state: ClusterState, command: Resume, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -264,7 +264,7 @@ def _resume(state: StateStore, command: Resume, at: int) -> Outcome:
     return state.move(task, "resume", at, not_before=due) or _forget_absences(state, task)
 
 
-def _retry(state: StateStore, command: Retry, at: int) -> Outcome:
+def _retry(state: ClusterState, command: Retry, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -273,14 +273,14 @@ def _retry(state: StateStore, command: Retry, at: int) -> Outcome:
     return state.move(task, "retry", at, **_reset_attempts()) or _forget_absences(state, task)
 
 
-def _forget_absences(state: StateStore, task: Task) -> Outcome:
+def _forget_absences(state: ClusterState, task: Task) -> Outcome:
     """A user wants the task now: forget that its origins were unreachable."""
     if not state.absences.keys().isdisjoint(origins := origins_of(task.spec)):
         state.absences = {origin: known for origin, known in state.absences.items() if origin not in origins}
     return None
 
 
-def _relink(state: StateStore, command: Relink, at: int) -> Outcome:
+def _relink(state: ClusterState, command: Relink, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -304,7 +304,7 @@ def _relink(state: StateStore, command: Relink, at: int) -> Outcome:
     )
 
 
-def _edit(state: StateStore, command: Edit, at: int) -> Outcome:
+def _edit(state: ClusterState, command: Edit, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -332,7 +332,7 @@ def _edit(state: StateStore, command: Edit, at: int) -> Outcome:
     return None
 
 
-def _set_queue_position(state: StateStore, command: SetQueuePosition, _at: int) -> Outcome:
+def _set_queue_position(state: ClusterState, command: SetQueuePosition, _at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -344,7 +344,7 @@ def _set_queue_position(state: StateStore, command: SetQueuePosition, _at: int) 
     return None
 
 
-def _must_restart(state: StateStore, task: Task, new: TaskSpec) -> bool:
+def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
     """Return whether a running attempt must be restarted because aria2's options changed or the node no longer
     qualifies."""
     old = task.spec
@@ -359,7 +359,7 @@ def _reset_attempts() -> dict[str, Any]:
     return {"failures": (), "failed_attempts": 0, "reason": ""}
 
 
-def _cancel(state: StateStore, command: Cancel, at: int) -> Outcome:
+def _cancel(state: ClusterState, command: Cancel, at: int) -> Outcome:
     task = state.find(command.task)
     if isinstance(task, Refusal):
         return task
@@ -371,7 +371,7 @@ def _not_before(requested: int, at: int) -> int:
     return requested if requested > at else 0
 
 
-HANDLERS: dict[type, Callable[[StateStore, Any, int], Outcome]] = {
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     Submit: _submit,
     SetFileInfo: _set_file_info,
     Assign: _assign,

@@ -27,9 +27,10 @@ from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.locations import locations_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.state_machine import ApplyResult, Change
+from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.credentials import redact_url
 from ariacluster_node.system.response_budget import fitting

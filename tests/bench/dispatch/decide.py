@@ -6,8 +6,9 @@ from collections.abc import Callable
 from ariacluster.domain.member import Member, NodeView, StatusReport
 from ariacluster.domain.task import Priority, TaskSpec
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Register, Submit
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 from .lines import Line, quantile
 
@@ -26,7 +27,7 @@ def measure(tasks: int, progress: Callable[[str], None]) -> list[Line]:
         decide(table, views, NOW, node_timeout=NODE_TIMEOUT)
         busy.append((time.perf_counter() - begun) * 1000)
         applied += len(commands)
-        table.apply(Proposal(id=f"d{applied}", at=NOW, node="a", commands=tuple(commands)))
+        apply(table, Proposal(id=f"d{applied}", at=NOW, node="a", commands=tuple(commands)))
     idle = []
     for _ in range(50):
         begun = time.perf_counter()
@@ -49,10 +50,10 @@ def _table(tasks: int) -> tuple[ClusterState, list[NodeView]]:
         )
         for number in range(NODES)
     ]  # fmt: skip
-    table.apply(Proposal(id="crew", at=NOW, node="a", commands=tuple(map(Register, members))))
+    apply(table, Proposal(id="crew", at=NOW, node="a", commands=tuple(map(Register, members))))
     for start in range(0, tasks, 500):
         commands = tuple(Submit(f"{n:016x}", _spec(n)) for n in range(start, min(tasks, start + 500)))
-        table.apply(Proposal(id=f"s{start}", at=NOW, node="a", commands=commands))
+        apply(table, Proposal(id=f"s{start}", at=NOW, node="a", commands=commands))
     report = StatusReport(node="", disk_free=10**13, disk_total=10**13, peak_speed=10_000_000)
     return table, [NodeView(member=m, report=report, silent_for=0.1, online=True) for m in members]
 

@@ -22,7 +22,7 @@ from ariacluster_node.raft import thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Data, Disk, File
 from ariacluster_node.state import log_codec, snapshot
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.cluster_state import ClusterState
 from tests.bench.raft.load import Load, measured, task
 from tests.bench.raft.pipe import Answer, NodeEnd, Question
 

@@ -6,6 +6,7 @@ from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.clock import CONFIRMATION_S, ClusterClock
 from ariacluster_node.state import deadlines
 from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
+from ariacluster_node.state.state_machine import apply
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 
@@ -119,7 +120,7 @@ async def test_deadlines_from_the_future_are_corrected(retry_after: int) -> None
     busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5, retry_after)
     commands = (Submit("s", scheduled), Submit("t", SPEC), Assign("t", 1, me, ""), busy, Drain(me, now + HOUR_MS + 9))
     assert deadlines.check(table, now) is None
-    table.apply(Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
+    apply(table, Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
     rewind = deadlines.check(table, now)
     assert rewind is not None
     await site.commit(rewind)

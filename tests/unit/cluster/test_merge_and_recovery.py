@@ -18,6 +18,7 @@ from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state import replica as replica_module
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -39,7 +40,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge import export_commands
 from ariacluster_node.state.snapshot import take
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinRequest, Membership
 from tests.support.fake_consensus import FakeCluster, FakeConsensus
@@ -635,7 +636,7 @@ async def test_node_killed_during_second_move_keeps_first_import(world: World, m
 
 def table_of(*commands: Command) -> ClusterState:
     table = ClusterState()
-    outcomes = table.apply(Proposal(id="old", at=5, node="a", commands=commands)).outcomes
+    outcomes = apply(table, Proposal(id="old", at=5, node="a", commands=commands)).outcomes
     assert set(outcomes) <= {None}
     return table
 

@@ -9,8 +9,9 @@ import pytest
 from ariacluster.domain.member import Member, NodeView, Progress, StatusReport
 from ariacluster.domain.task import Result, TaskSpec, TaskState
 from ariacluster_node.scheduler.decisions import decide
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, Move, Proposal, Register, SetFileInfo, Start, Submit
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 RATE = 2_500_000
 STEP_S = 0.05
@@ -58,7 +59,7 @@ def seconds(sizes: Sequence[int], rates: Sequence[int], *, cluster_merge: bool =
         nonlocal text
         text += 1
         at = int(now * 1000) + 1
-        applied = table.apply(Proposal(id=str(text), at=at, node="n0", commands=commands))
+        applied = apply(table, Proposal(id=str(text), at=at, node="n0", commands=commands))
         assert set(applied.outcomes) <= {None}
 
     links = [Link(number, rate) for number, rate in enumerate(rates)]

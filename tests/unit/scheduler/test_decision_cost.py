@@ -11,8 +11,9 @@ from ariacluster.domain.task import Priority, Task, TaskSpec
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.scheduler.placement import Candidate, Choice, choose
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Proposal, Register, SetFileInfo, Submit, UpdateSettings
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
 PLAIN = TaskSpec(urls=("http://one/f",))
@@ -24,7 +25,7 @@ def view(member: Member) -> NodeView:
 
 def commit(made: ClusterState, *commands: Command) -> None:
     assert set(
-        made.apply(Proposal(id=f"say{len(made.recent_proposals)}", at=1, node="a", commands=commands)).outcomes
+        apply(made, Proposal(id=f"say{len(made.recent_proposals)}", at=1, node="a", commands=commands)).outcomes
     ) <= {None}
 
 

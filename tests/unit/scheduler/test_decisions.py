@@ -12,6 +12,7 @@ from ariacluster.domain.task import FailureKind, Priority, TaskSpec, TaskState
 from ariacluster.messages import message, to_text
 from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
 from ariacluster_node.scheduler.placement import origin_wait_reason
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -26,7 +27,7 @@ from ariacluster_node.state.commands import (
     Submit,
     UpdateSettings,
 )
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=2)
 BOB = Member(id="b", name="bob", address="192.0.2.2", port=8000, raft_address="192.0.2.2:8002", slots=2)
@@ -42,12 +43,12 @@ def view(member: Member, silent_for: float | None = 0.1, *, online: bool = True,
 def table(*specs: TaskSpec) -> ClusterState:
     made = ClusterState()
     submits = (Submit(f"t{n}", spec) for n, spec in enumerate(specs))
-    made.apply(Proposal(id="made", at=1, node="a", commands=(Register(ANN), Register(BOB), Register(CAT), *submits)))
+    apply(made, Proposal(id="made", at=1, node="a", commands=(Register(ANN), Register(BOB), Register(CAT), *submits)))
     return made
 
 
 def commit(made: ClusterState, *commands: Command, at: int = 1) -> None:
-    applied = made.apply(Proposal(id=f"say{len(made.recent_proposals)}", at=at, node="a", commands=commands))
+    applied = apply(made, Proposal(id=f"say{len(made.recent_proposals)}", at=at, node="a", commands=commands))
     assert set(applied.outcomes) <= {None}
 
 
@@ -98,7 +99,7 @@ def test_blocked_line_does_not_block_others() -> None:
 
 def test_tasks_of_lost_nodes_are_released_before_new_assignments() -> None:
     made = table(PLAIN, PLAIN)
-    made.apply(Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
+    apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     release = Release("t0", 1, message("released.silent", node="bob", seconds=20), silent_ms=20_100)
     assign = Assign("t1", 1, "a", FREE)
     assert decide(made, [view(ANN), view(BOB, 20.1, online=False)], 1, node_timeout=20) == [release]
@@ -110,24 +111,24 @@ def test_released_tasks_are_reassigned_by_priority() -> None:
     urgent = TaskSpec(urls=PLAIN.urls, priority=Priority.URGENT)
     made = table(urgent, *[PLAIN] * 4)
     given = (Assign("t0", 1, "b", ""), *(Assign(f"t{n}", 1, "a", "") for n in (1, 2, 3)))
-    made.apply(Proposal(id="given", at=1, node="a", commands=given))
+    apply(made, Proposal(id="given", at=1, node="a", commands=given))
     crew = [view(ANN), view(BOB, 30.0, online=False)]
     seen: list[tuple[type, str]] = []
     while commands := decide(made, crew, 1, node_timeout=20):
-        made.apply(Proposal(id=f"step{len(seen)}", at=1, node="a", commands=tuple(commands)))
+        apply(made, Proposal(id=f"step{len(seen)}", at=1, node="a", commands=tuple(commands)))
         seen += [(type(one), one.task) for one in commands if isinstance(one, Release | Assign)]
     assert seen == [(Release, "t0"), (Assign, "t0")]
 
 
 def test_departed_node_keeps_no_tasks() -> None:
     made = table(PLAIN)
-    made.apply(Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
+    apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     assert decide(made, [], 1, node_timeout=20) == [Release("t0", 1, "released.left")]
 
 
 def test_node_that_never_reported_keeps_its_tasks_and_gets_no_more() -> None:
     made = table(PLAIN, PLAIN)
-    made.apply(Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
+    apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     unreported = NodeView(member=BOB, report=None, silent_for=None, online=False)
     assert decide(made, [unreported], 1, node_timeout=20) == []
 
@@ -135,12 +136,12 @@ def test_node_that_never_reported_keeps_its_tasks_and_gets_no_more() -> None:
 def test_short_node_timeout_causes_no_reassignment_loop() -> None:
     """After three silent seconds a node is still online, but lost with a timeout of two. It must not get its task back."""
     made = table(PLAIN)
-    made.apply(Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "a", ""),)))
+    apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "a", ""),)))
     still_online = [view(ANN, 3.0)]
     for step, expected in enumerate((1, 0)):
         commands = decide(made, still_online, 1, node_timeout=2)
         assert len(commands) == expected
-        made.apply(Proposal(id=f"step{step}", at=1, node="a", commands=tuple(commands)))
+        apply(made, Proposal(id=f"step{step}", at=1, node="a", commands=tuple(commands)))
 
 
 def test_decision_size_is_limited() -> None:

@@ -7,6 +7,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import TaskSpec
 from ariacluster.messages import message
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Command,
@@ -23,7 +24,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.state.state_machine import ApplyResult, ClusterState
+from ariacluster_node.state.state_machine import ApplyResult, apply
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=5)
 BOB = Member(id="b", name="bob", address="192.0.2.2", port=8000, raft_address="192.0.2.2:8002", slots=5)
@@ -40,7 +41,7 @@ class Crew:
 
     def commit(self, *commands: Command, at: int = 100) -> ApplyResult:
         self.count += 1
-        return self.table.apply(Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        return apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
 
     @property
     def ann(self) -> Member:

@@ -13,7 +13,8 @@ from ariacluster.domain.history import History, Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskSpec, spec_hash
-from ariacluster_node.state import snapshot, store
+from ariacluster_node.state import cluster_state, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -46,10 +47,10 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.state.state_machine import FAULT, ApplyResult, ClusterState
+from ariacluster_node.state.state_machine import FAULT, ApplyResult, apply
 from tests.support.invariants import check, derived
 
-PACKAGES = tuple(str(Path(str(module.__file__)).parent) for module in (store, domain))
+PACKAGES = tuple(str(Path(str(module.__file__)).parent) for module in (cluster_state, domain))
 ANN, BOB = (
     Member(id=name[0], name=name, address="192.0.2.1", port=8000, raft_address=f"{name}:8001", tags={"a": "b"})
     for name in ("ann", "bob")
@@ -101,12 +102,12 @@ class Saboteur:
         before = sys.gettrace()
         sys.settrace(self.call)
         try:
-            return table.apply(proposal)
+            return apply(table, proposal)
         finally:
             sys.settrace(before)
 
 
-OUTSIDE = {"apply", "<genexpr>", "_execute", "mark"}
+OUTSIDE = {"apply", "begin_proposal", "<genexpr>", "_execute", "mark"}
 """Functions that run around the commands."""
 
 
@@ -123,7 +124,7 @@ def replicated(table: ClusterState) -> object:
 def test_command_that_raises_leaves_no_trace(number: int) -> None:
     expected = ClusterState()
     for earlier in range(number):
-        assert expected.apply(proposal(earlier, LOG[earlier])).outcomes == (None,)
+        assert apply(expected, proposal(earlier, LOG[earlier])).outcomes == (None,)
     before, indexes = replicated(expected), derived(expected)
     for line in range(1, 1000):
         table = snapshot.restore(snapshot.parts(snapshot.take(expected)))
@@ -134,16 +135,16 @@ def test_command_that_raises_leaves_no_trace(number: int) -> None:
         assert replicated(table) == before
         assert derived(table) == indexes
         check(table)
-        assert table.apply(proposal(number, LOG[number])).outcomes == (FAULT,), "as on every other node"
+        assert apply(table, proposal(number, LOG[number])).outcomes == (FAULT,), "as on every other node"
     assert applied.outcomes == (None,)
     assert line > 2
 
 
 def test_other_commands_of_the_proposal_still_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     table = ClusterState()
-    monkeypatch.setattr(store, "requirements_of", lambda task: 1 / 0 if task.id == "t" else ())
-    applied = table.apply(
-        Proposal(id="1", at=1, node="a", commands=(Submit("s", ONE), Submit("t", ONE), Submit("u", TWO)))
+    monkeypatch.setattr(cluster_state, "requirements_of", lambda task: 1 / 0 if task.id == "t" else ())
+    applied = apply(
+        table, Proposal(id="1", at=1, node="a", commands=(Submit("s", ONE), Submit("t", ONE), Submit("u", TWO)))
     )
     assert applied.outcomes == (None, FAULT, None)
     assert list(table.tasks) == ["s", "u"]
@@ -152,7 +153,7 @@ def test_other_commands_of_the_proposal_still_apply(monkeypatch: pytest.MonkeyPa
 def test_fault_in_the_history_affects_only_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     table = ClusterState()
     monkeypatch.setattr(History, "append", lambda *_, **__: 1 / 0)
-    applied = table.apply(proposal(1, Submit("t", ONE)))
+    applied = apply(table, proposal(1, Submit("t", ONE)))
     assert (applied.outcomes, applied.events, len(applied.faults)) == ((None,), (), 1)
 
 
@@ -162,21 +163,21 @@ def test_memory_error_is_not_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     def full(_: object) -> None:
         raise MemoryError
 
-    monkeypatch.setattr(store, "requirements_of", full)
+    monkeypatch.setattr(cluster_state, "requirements_of", full)
     with pytest.raises(MemoryError):
-        ClusterState().apply(proposal(1, Submit("t", ONE)))
+        apply(ClusterState(), proposal(1, Submit("t", ONE)))
 
 
 def test_imported_task_with_impossible_numbers_is_refused() -> None:
     row = Task(id="t", spec=ONE, seq=1, created_at=1, updated_at=1)
     for wrong in ({"attempt": 2**64 - 1}, {"failed_attempts": -5}, {"queue_position": 2**63}, {"updated_at": -(2**63)}):
-        [outcome] = ClusterState().apply(proposal(1, ImportTask(msgspec.structs.replace(row, **wrong)))).outcomes
+        [outcome] = apply(ClusterState(), proposal(1, ImportTask(msgspec.structs.replace(row, **wrong)))).outcomes
         assert isinstance(outcome, Refusal) and outcome.code == "invalid_input"
 
 
 def test_unencodable_time_is_not_stored() -> None:
     table = ClusterState()
-    table.apply(Proposal(id="1", at=2**64 - 1, node="a", commands=(Submit("t", ONE),)))
-    table.apply(Proposal(id="2", at=-(2**63), node="a", commands=(Submit("u", ONE),)))
+    apply(table, Proposal(id="1", at=2**64 - 1, node="a", commands=(Submit("t", ONE),)))
+    apply(table, Proposal(id="2", at=-(2**63), node="a", commands=(Submit("u", ONE),)))
     assert snapshot.restore(snapshot.parts(snapshot.take(table))).tasks == table.tasks
     assert max(task.created_at for task in table.tasks.values()) < 2**53

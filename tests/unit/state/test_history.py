@@ -8,6 +8,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, Result, TaskSpec
 from ariacluster.messages import to_text
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -39,7 +40,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.log_codec import decode_snapshot, encode_snapshot
 from ariacluster_node.state.serializers import event_message, history_entry
 from ariacluster_node.state.snapshot import parts, restore, take
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 
 SPEC = TaskSpec(urls=("http://one/file.iso",))
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
@@ -56,8 +57,8 @@ class Recorder:
 
     def __call__(self, *commands: Command, requested_by: str = "", at: int = 5) -> list[str]:
         self.count += 1
-        applied = self.table.apply(
-            Proposal(id=f"p{self.count}", at=at, node="a", requested_by=requested_by, commands=commands)
+        applied = apply(
+            self.table, Proposal(id=f"p{self.count}", at=at, node="a", requested_by=requested_by, commands=commands)
         )
         return [to_text(event_message(entry)) for entry in applied.events]
 

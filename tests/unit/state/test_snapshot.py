@@ -8,7 +8,8 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.origin_servers import Origin
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
-from ariacluster_node.state import store
+from ariacluster_node.state import cluster_state
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Complete,
@@ -42,7 +43,7 @@ from ariacluster_node.state.snapshot import (
     restore,
     take,
 )
-from ariacluster_node.state.state_machine import ClusterState
+from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.node_info import Membership
 from tests.support.invariants import check, derived
 
@@ -53,12 +54,12 @@ def sample(*, more: int = 0) -> ClusterState:
     table = ClusterState()
     ann = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", tags={"gpu": "yes"})
     result = Result(total_bytes=7, file_count=1, files=(FileEntry("d/f", 7),))
-    table.apply(Proposal(id="1", at=5, node="a", commands=(Register(ann), Submit("t", SPEC), Submit("u", SPEC))))
-    table.apply(Proposal(id="2", at=6, node="a", commands=(Assign("t", 1, "a", "why"), Complete("t", 1, result))))
-    table.apply(Proposal(id="3", at=7, node="a", commands=(Resume("t"),)))
+    apply(table, Proposal(id="1", at=5, node="a", commands=(Register(ann), Submit("t", SPEC), Submit("u", SPEC))))
+    apply(table, Proposal(id="2", at=6, node="a", commands=(Assign("t", 1, "a", "why"), Complete("t", 1, result))))
+    apply(table, Proposal(id="3", at=7, node="a", commands=(Resume("t"),)))
     for number in range(more):
         fleeting = (Submit(f"{number}", SPEC), Submit(f"gone {number}", SPEC), Remove(f"gone {number}"))
-        table.apply(Proposal(id=f"more {number}", at=8, node="a", commands=fleeting))
+        apply(table, Proposal(id=f"more {number}", at=8, node="a", commands=fleeting))
     return table
 
 
@@ -91,19 +92,20 @@ def test_merge_history_is_restored() -> None:
         single_node=True,
         recovered_from="e",
     )
-    table.apply(
+    apply(
+        table,
         Proposal(
             id="8",
             at=8,
             node="a",
             commands=(RecordMerge("y", complete=True), RecordMerge("x"), MergeInto(into)),
             version=3,
-        )
+        ),
     )
     back = decode_snapshot(chunks(table))
     assert list(back.merged_clusters.items()) == [("y", True), ("x", False)]
     assert (back.successor, back.command_version) == (into, 3)
-    [refused] = back.apply(Proposal(id="9", at=9, node="a", commands=(Remove("t"),))).outcomes
+    [refused] = apply(back, Proposal(id="9", at=9, node="a", commands=(Remove("t"),))).outcomes
     assert refused and refused.code == "moved", "it stays closed"
     plain = decode_snapshot(chunks(sample()))
     assert (plain.merged_clusters, plain.successor, plain.command_version) == ({}, None, 1)
@@ -123,7 +125,7 @@ def test_scheduler_state_is_restored() -> None:
     )
     given = (Assign("u", 1, "a", "why", 3), Start("u", 1), throttled, Assign("u", 2, "a", "why", 2), Start("u", 2))
     lost = (Release("u", 2, "Lost.", 40, crashed=True), Assign("u", 3, "a", "why", 2), Submit("w", SPEC))
-    applied = table.apply(Proposal(id="8", at=1_000, node="a", commands=(*cluster_merge, *given, *lost)))
+    applied = apply(table, Proposal(id="8", at=1_000, node="a", commands=(*cluster_merge, *given, *lost)))
     assert set(applied.outcomes) == {None}
     back = decode_snapshot(chunks(table))
     assert (back.settings, back.latest_submit_at) == (policy, 1_000)
@@ -151,7 +153,7 @@ def test_restored_states_are_independent() -> None:
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
     written = list(parts(take(table)))
     one, other = restore(written), restore(written)
-    one.apply(Proposal(id="8", at=8, node="a", commands=(Assign("u", 1, "a", "why"), throttled)))
+    apply(one, Proposal(id="8", at=8, node="a", commands=(Assign("u", 1, "a", "why"), throttled)))
     assert one.origins
     assert other.origins == {}
     assert list(parts(take(other))) == written
@@ -159,8 +161,8 @@ def test_restored_states_are_independent() -> None:
 
 def test_restored_state_has_no_pending_changes() -> None:
     back = decode_snapshot(chunks(sample()))
-    assert back._changes == [], "it would hold on to every row"
-    assert back.apply(Proposal(id="9", at=9, node="a", commands=())).changes == ()
+    assert back.changes == [], "it would hold on to every row"
+    assert apply(back, Proposal(id="9", at=9, node="a", commands=())).changes == ()
 
 
 def test_empty_state_has_a_header() -> None:
@@ -180,7 +182,7 @@ def test_snapshot_is_unaffected_by_later_changes() -> None:
     taken = take(table)
     before = list(encode_snapshot(taken))
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
-    table.apply(Proposal(id="9", at=9, node="a", commands=(Assign("u", 1, "a", ""), throttled, Remove("t"))))
+    apply(table, Proposal(id="9", at=9, node="a", commands=(Assign("u", 1, "a", ""), throttled, Remove("t"))))
     assert table.origins
     assert list(encode_snapshot(taken)) == before
     assert chunks(table) != before
@@ -251,13 +253,13 @@ def test_unreadable_task_is_restored_as_failed() -> None:
     assert task_resource(row, None, {}, row.reason).reason_code == row.reason
     check(back)
     assert decode_snapshot(chunks(back)).tasks == back.tasks
-    [removed] = back.apply(Proposal(id="9", at=9, node="a", commands=(Remove("t"),))).outcomes
+    [removed] = apply(back, Proposal(id="9", at=9, node="a", commands=(Remove("t"),))).outcomes
     assert removed is None
 
 
 def test_unindexable_task_is_restored_as_failed(monkeypatch: pytest.MonkeyPatch) -> None:
     whole = chunks(sample())
-    monkeypatch.setattr(store, "requirements_of", lambda task: 1 / 0 if task.id == "u" else ())
+    monkeypatch.setattr(cluster_state, "requirements_of", lambda task: 1 / 0 if task.id == "u" else ())
     assert {task.id: task.state for task in decode_snapshot(whole).tasks.values()} == {
         "t": TaskState.COMPLETED,
         "u": TaskState.FAILED,

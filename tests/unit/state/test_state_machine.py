@@ -12,6 +12,7 @@ from ariacluster.domain.task import MAX_FAILURES, FailureKind, Result, Task, Tas
 from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import cluster_commands, file_commands, task_commands
+from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -64,13 +65,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge import export_commands
 from ariacluster_node.state.snapshot import parts, restore, take
-from ariacluster_node.state.state_machine import (
-    DROP_BATCH,
-    MAX_REMEMBERED_PROPOSALS,
-    MAX_REMOVED_IDS,
-    ApplyResult,
-    ClusterState,
-)
+from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS, ApplyResult, apply
 from ariacluster_node.system.node_info import Membership
 
 SPEC = TaskSpec(urls=("http://one/f",))
@@ -90,7 +85,7 @@ class Played:
 
     def commit(self, *commands: Command, at: int = 100) -> ApplyResult:
         self.count += 1
-        return self.table.apply(Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        return apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
 
     def state(self) -> TaskState:
         return self.table.tasks["t"].state
@@ -268,24 +263,25 @@ def test_removed_id_cannot_be_reused() -> None:
     assert isinstance(outcome, Refusal)
     assert outcome.code == "task_removed"
     again = restore(parts(take(played.table)))
-    assert again.apply(Proposal(id="later", at=1, node="a", commands=(Submit("t", SPEC),))).outcomes == (outcome,)
+    assert apply(again, Proposal(id="later", at=1, node="a", commands=(Submit("t", SPEC),))).outcomes == (outcome,)
 
 
 def test_deletion_of_files_is_remembered_until_it_is_done() -> None:
     played = Played(GIVEN, Complete("t", 1, RESULT), Remove("t", data=True), Submit("u", SPEC), Remove("u", data=True))
     again = restore(parts(take(played.table)))
     merged = ClusterState()
-    merged.apply(Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.table, "c1"))))
+    apply(merged, Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.table, "c1"))))
     for table in (played.table, again, merged):
         assert list(table.deletions_on("a")) == ["t"]
         for number in (1, 2):
-            table.apply(
+            apply(
+                table,
                 Proposal(
                     id=f"done {number}",
                     at=2,
                     node="a",
                     commands=(FilesDeleted("t"),),
-                )
+                ),
             )
             assert not list(table.deletions_on("a"))
         assert list(table.removed_ids) == ["t", "u"]
@@ -332,13 +328,13 @@ def test_last_member_stays() -> None:
 def test_proposal_id_is_forgotten_only_after_many_others() -> None:
     table = ClusterState()
     submit = Proposal(id="first", at=1, node="a", commands=(Submit("t", SPEC), Pause("t"), Resume("t")))
-    table.apply(submit)
+    apply(table, submit)
     for number in range(MAX_REMEMBERED_PROPOSALS + DROP_BATCH - 2):
-        table.apply(Proposal(id=str(number), at=1, node="a", commands=()))
-    assert table.apply(submit).changes == ()
-    table.apply(Proposal(id="one more", at=1, node="a", commands=()))
+        apply(table, Proposal(id=str(number), at=1, node="a", commands=()))
+    assert apply(table, submit).changes == ()
+    apply(table, Proposal(id="one more", at=1, node="a", commands=()))
     assert len(table.recent_proposals) == MAX_REMEMBERED_PROPOSALS
-    assert len(table.apply(submit).changes) == 2, "it is applied again: paused, resumed"
+    assert len(apply(table, submit).changes) == 2, "it is applied again: paused, resumed"
 
 
 def test_empty_node_id_is_indexed() -> None:
@@ -489,5 +485,5 @@ def test_unknown_member_is_not_recorded(command: Command) -> None:
 def test_newest_command_version_is_remembered() -> None:
     table = ClusterState()
     for number, version in enumerate((1, 3, 2)):
-        table.apply(Proposal(id=str(number), at=1, node="a", commands=(), version=version))
+        apply(table, Proposal(id=str(number), at=1, node="a", commands=(), version=version))
     assert table.command_version == 3

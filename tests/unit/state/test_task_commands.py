@@ -8,6 +8,7 @@ from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, Origin, hash_li
 from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import task_commands
+from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -33,8 +34,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.queue import AGE_MS
-from ariacluster_node.state.state_machine import Change, ClusterState
-from ariacluster_node.state.store import StateStore
+from ariacluster_node.state.state_machine import apply
 
 SPEC = TaskSpec(urls=("http://one/f", "https://two:8443/f"), headers=("A: b",), max_attempts=9)
 RESULT = Result(total_bytes=7, file_count=1)
@@ -58,7 +58,7 @@ class Life:
     def commit(self, *commands: Command, at: int = 1_000) -> Outcome:
         """Apply the commands and return the last outcome. All earlier ones must succeed."""
         self.count += 1
-        applied = self.table.apply(Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        applied = apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
         assert set(applied.outcomes[:-1]) <= {None}
         self.changes = applied.changes
         return applied.outcomes[-1]
@@ -274,7 +274,7 @@ def test_tasks_age_after_a_submit_from_the_future() -> None:
 
 
 def test_state_limits_tasks_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    state = StateStore()
+    state = ClusterState()
     for task_id, limits in (("a", (2, 10_000)), ("b", (2, 10_000)), ("c", (9, spec_size(SPEC) * 2))):
         monkeypatch.setattr(task_commands, "MAX_TASKS", limits[0])
         monkeypatch.setattr(task_commands, "MAX_SPEC_BYTES", limits[1])

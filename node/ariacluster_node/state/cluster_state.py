@@ -44,7 +44,7 @@ INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 
 VALUES = (
     "members", "settings", "origins", "absences", "next_seq", "latest_submit_at", "merged_clusters", "successor",
-    "term", "history", "usage", "notified", "latest_at", "_members_changed"
+    "term", "history", "usage", "notified", "latest_at", "members_changed"
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
@@ -67,8 +67,8 @@ class Change(NamedTuple):
     after: Task | None
 
 
-class StateStore:
-    """All tasks and members of the cluster."""
+class ClusterState:
+    """All tasks and members of the cluster. Only `state_machine.apply` changes it."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, Task] = {}
@@ -104,11 +104,14 @@ class StateStore:
         self._last_assignments: dict[str, int] = {}
         self.assignments = 0
         """Assignments since this node loaded the state. Like `last_assignment_of`, it may differ between nodes."""
-        self._changes: list[Change] = []
-        self._members_changed = False
-        self._notes: list[Note] = []
+        self.begin_proposal()
+
+    def begin_proposal(self) -> None:
+        """Start to record the effects of the next proposal."""
+        self.changes: list[Change] = []
+        self.members_changed = False
+        self.notes: list[Note] = []
         self._new_removed_ids: list[str] = []
-        """Ids that the current proposal added to `removed_ids`."""
 
     def _create_indexes(self) -> None:
         """Create the indexes. They are derived from the tasks and never replicated."""
@@ -217,7 +220,7 @@ class StateStore:
         before = self.tasks.get(task.id)
         if before is None or before.spec is not task.spec:
             check_indexable(task)
-        self._changes.append(Change(before, task))
+        self.changes.append(Change(before, task))
         if before is not None:
             if before.spec is not task.spec:
                 self.spec_bytes += spec_size(task.spec) - spec_size(before.spec)
@@ -261,7 +264,7 @@ class StateStore:
 
     def drop(self, task: Task, *, delete_files_on: str = "") -> None:
         """Delete a task and remember its id. `delete_files_on`: the node that has to delete its files."""
-        self._changes.append(Change(task, None))
+        self.changes.append(Change(task, None))
         self.spec_bytes -= spec_size(task.spec)
         self._unindex(task)
         if task.state not in INACTIVE:
@@ -303,23 +306,23 @@ class StateStore:
         """Add or replace a member, if anything changed."""
         if self.members.get(member.id) != member:
             self.members = self.members | {member.id: member}
-            self._members_changed = True
+            self.members_changed = True
 
     def drop_member(self, node: str) -> None:
         self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}
-        self._members_changed = True
+        self.members_changed = True
 
     def note(self, kind: Kind, node: str = "", detail: str = "", age_ms: int = 0, task: Task | None = None) -> None:
         """Record an event about the cluster or a node. It enters the history once the proposal is applied."""
-        self._notes.append(
+        self.notes.append(
             Note(kind, task, node=node, node_name=self.name_of(node) if node else "", detail=detail, age_ms=age_ms)
         )
 
-    def mark(self) -> "Mark":
+    def mark(self) -> Mark:
         """Return the current point for `undo`. Takes 0.5 µs, because values are replaced and never changed in place."""
-        return Mark(_VALUES(self), len(self._changes), len(self._notes), len(self._new_removed_ids))
+        return Mark(_VALUES(self), len(self.changes), len(self.notes), len(self._new_removed_ids))
 
-    def undo(self, mark: "Mark") -> None:
+    def undo(self, mark: Mark) -> None:
         """Return to `mark`, which must be from the same proposal, after a command raised an exception. If the command
         had changed tasks, all indexes are rebuilt, which takes seconds for 100,000 tasks."""
         for name, value in zip(VALUES, mark.values, strict=True):
@@ -327,8 +330,8 @@ class StateStore:
         for task_id in self._new_removed_ids[mark.removed_ids_count :]:
             if node := self.removed_ids.pop(task_id, ""):
                 self._drop_deletion(task_id, node)
-        changed = self._changes[mark.changes :]
-        del self._changes[mark.changes :], self._notes[mark.notes :], self._new_removed_ids[mark.removed_ids_count :]
+        changed = self.changes[mark.changes :]
+        del self.changes[mark.changes :], self.notes[mark.notes :], self._new_removed_ids[mark.removed_ids_count :]
         if not changed:
             return
         for before, after in reversed(changed):
@@ -336,10 +339,10 @@ class StateStore:
                 self.tasks[before.id] = before
             elif after is not None:
                 self.tasks.pop(after.id, None)
-        rows = sorted(self.tasks.values(), key=lambda task: task.seq)
+        tasks = sorted(self.tasks.values(), key=lambda task: task.seq)
         self.tasks = {}
         self._create_indexes()
-        for task in rows:
+        for task in tasks:
             self.load(task)
 
     def clear(self) -> None:
