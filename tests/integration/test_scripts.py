@@ -4,12 +4,14 @@ import asyncio
 import os
 import shutil
 import sys
+import tomllib
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from signal import SIGHUP, SIGINT, SIGTERM, Signals
 
 import pytest
+from packaging.requirements import Requirement
 
 from ariacluster_node.quick_start import split_arguments
 from tests.support import ports, processes
@@ -100,7 +102,8 @@ async def test_run_shows_why_its_node_does_not_start(tmp_path: Path) -> None:
 
 async def test_setup_replaces_a_half_made_environment_and_says_that_it_needs_the_internet(tmp_path: Path) -> None:
     await asyncio.to_thread(shutil.copytree, ROOT / "scripts", tmp_path / "scripts")
-    await asyncio.to_thread(shutil.copy, ROOT / "pyproject.toml", tmp_path)
+    for name in ("pyproject.toml", "requirements.lock"):
+        await asyncio.to_thread(shutil.copy, ROOT / name, tmp_path)
     await output_of(sys.executable, "-m", "venv", "--without-pip", tmp_path / ".venv")
     offline = {"PIP_CONFIG_FILE": os.devnull, "PIP_EXTRA_INDEX_URL": "", "PIP_FIND_LINKS": "", "no_proxy": "*"}
     env = offline | {"PIP_INDEX_URL": f"http://127.0.0.1:{ports.free_port()}/", "PYTHON": sys.executable}
@@ -109,3 +112,14 @@ async def test_setup_replaces_a_half_made_environment_and_says_that_it_needs_the
         _, error = (await script.text()).splitlines()
     assert "needs the internet" in error
     assert (tmp_path / ".venv/bin/pip").exists()
+
+
+@pytest.mark.smoke
+def test_lock_file_pins_every_dependency_and_names_no_index() -> None:
+    lines = (ROOT / "requirements.lock").read_text().splitlines()
+    assert not [line for line in lines if "://" in line or line.startswith("-")]
+    pins = [line.split()[0].split("==") for line in lines if not line.startswith("#")]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    for wanted in map(Requirement, project["project"]["dependencies"] + project["dependency-groups"]["dev"]):
+        versions = [version for name, version in pins if name == wanted.name]
+        assert versions and all(version in wanted.specifier for version in versions), f"{wanted} is not locked"
