@@ -1,0 +1,30 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60 # the tests take half an hour on two cores
+    container:
+      # `scripts/test --all` installs Debian's packages as root; Ubuntu has Chromium only as a snap.
+      image: python:3.11-bookworm
+      # The lab creates network namespaces and mounts. Tests kill nodes, and an init process must reap their children.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # Some tests clone the checkout, which git refuses while it belongs to the runner's user.
+      - run: chown -R root:root .
+      - run: .ci/run
