@@ -39,6 +39,9 @@ UrlOption = Annotated[
 DebugOption = Annotated[bool, typer.Option("--debug", help="Show tracebacks.")]
 
 
+COMPLETION_VARIABLE = "_ARIACLUSTER_COMPLETE"
+"""A shell sets this environment variable to ask Typer for completions instead of running the command."""
+
 GLOBAL_OPTIONS = frozenset({"output", "url", "debug", "help"})
 
 
@@ -146,11 +149,6 @@ class LazyCommand(TyperCommand):
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         """Parse the arguments with the real command, which the returned context then runs."""
         return self.command.make_context(info_name, args, parent, **extra)
-
-
-def load(command: Any) -> Any:
-    """Return the command with its options and subcommands: import it if that has not happened yet."""
-    return command.command if isinstance(command, LazyCommand) else command
 
 
 def invocation_of(ctx: typer.Context) -> Invocation:

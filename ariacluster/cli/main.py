@@ -1,5 +1,6 @@
 """The `ariacluster` program: its commands, each imported when it runs."""
 
+import os
 import sys
 from collections.abc import Sequence
 from typing import Annotated
@@ -9,6 +10,7 @@ import typer.main
 from typer.core import TyperGroup
 
 from ariacluster.cli.framework import (
+    COMPLETION_VARIABLE,
     CommandWithSections,
     DebugOption,
     LazyCommand,
@@ -45,8 +47,8 @@ COMMANDS = {
 }
 """The modules in `cli/commands`, and the first paragraph of their help: the overview doesn't need to import them."""
 
-HIDDEN = {"create": "add", "tasks": "task", "workers": "node", "__complete": "completion"}
-"""Aliases and internal commands, and their module."""
+HIDDEN = {"create": "add", "tasks": "task", "workers": "node"}
+"""Aliases and their modules."""
 
 
 def print_version() -> None:
@@ -55,8 +57,8 @@ def print_version() -> None:
     typer.echo(f"ariacluster {__version__}")
 
 
-def _version_option(requested: bool) -> None:
-    if requested:
+def _version_option(ctx: typer.Context, requested: bool) -> None:
+    if requested and not ctx.resilient_parsing:  # completion parses the line, too
         print_version()
         raise typer.Exit
 
@@ -95,8 +97,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if arguments is None else arguments)
     if arguments[:1] == ["help"]:
         arguments = [*arguments[1:], "--help"]
+    if COMPLETION_VARIABLE in os.environ:
+        typer.main.get_install_completion_arguments()  # Typer registers its shells only when it creates these options
     try:
-        build()(args=arguments, prog_name="ariacluster")
+        build()(args=arguments, prog_name="ariacluster", complete_var=COMPLETION_VARIABLE)
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else 1
     return 0

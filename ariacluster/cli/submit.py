@@ -39,7 +39,7 @@ MAX_BYTES = 900_000
 MAX_SHOWN = 20
 """Number of added tasks and of errors that are listed one by one."""
 
-PRIORITIES = ", ".join(priority.name.lower() for priority in Priority)
+PRIORITIES = tuple(priority.name.lower() for priority in Priority)
 
 
 ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_fields__} | {

@@ -6,13 +6,18 @@ from typing import Annotated
 
 import typer
 
+from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.domain.task import FINAL, TaskState
 from ariacluster.protocol.requests import TaskFilter
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
 
-SELECT_PANEL = "Select tasks"
+
+def _complete_states(incomplete: str) -> list[str]:
+    before, comma, _ = incomplete.rpartition(",")
+    return [f"{before}{comma}{state}" for state in (*STATES, UNFINISHED)]
+
 
 StateOption = Annotated[
     list[str] | None,
@@ -20,25 +25,19 @@ StateOption = Annotated[
         "--state",
         metavar="STATE",
         help="Only tasks in these states, separated by commas, or 'unfinished'.",
-        rich_help_panel=SELECT_PANEL,
+        autocompletion=_complete_states,
     ),
 ]
 NodeOption = Annotated[
-    str | None, typer.Option("--node", metavar="NODE", help="Only tasks on this node.", rich_help_panel=SELECT_PANEL)
+    str | None, typer.Option("--node", metavar="NODE", help="Only tasks on this node.", autocompletion=complete_nodes)
 ]
 TagOption = Annotated[
     list[str] | None,
-    typer.Option("--tag", metavar="KEY[=VALUE]", help="Only tasks with this tag.", rich_help_panel=SELECT_PANEL),
+    typer.Option("--tag", metavar="KEY[=VALUE]", help="Only tasks with this tag.", autocompletion=complete_tags),
 ]
 SearchOption = Annotated[
     str,
-    typer.Option(
-        "--search",
-        "-s",
-        metavar="TEXT",
-        help="Only tasks with this text in name or link.",
-        rich_help_panel=SELECT_PANEL,
-    ),
+    typer.Option("--search", "-s", metavar="TEXT", help="Only tasks with this text in name or link."),
 ]
 
 

@@ -64,7 +64,8 @@ async def test_commands_work_with_a_real_node(node: Node, tmp_path: Path) -> Non
     }
     since = str(known[-1]["seq"] - 1)
     assert len((await run("events", "--since", since)).out.splitlines()) == 1
-    assert (await run("__complete", "node", "drain", "")).out.split("\t")[0] == node.name
+    tab = {"_ARIACLUSTER_COMPLETE": "complete_bash", "COMP_WORDS": "ariacluster node drain", "COMP_CWORD": "3"}
+    assert (await ariacluster(url=node.address, environ=tab)).out.split() == [node.name]
 
 
 @pytest.mark.smoke

@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from ariacluster.cli.framework import load
 from ariacluster.cli.main import ALIASES, build
 
 HEAD = """# Command line
@@ -40,7 +39,7 @@ def reference() -> str:
     lines = [HEAD, *_table(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS), AFTER]
     for name, command in root.commands.items():
         if not command.hidden:
-            lines += list(_group(f"ariacluster {name}", load(command)))
+            lines += list(_group(f"ariacluster {name}", getattr(command, "command", command)))
     return "\n".join([*lines, ALIASES, ""])
 
 

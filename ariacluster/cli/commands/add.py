@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.progress_view import watch_tasks
 from ariacluster.cli.submit import (
@@ -17,8 +18,6 @@ from ariacluster.cli.submit import (
     submit,
 )
 from ariacluster.protocol.requests import TaskCreate
-
-NODE_PANEL = "Choose nodes"
 
 
 def add_to(app: typer.Typer) -> None:
@@ -67,7 +66,12 @@ async def add(
         list[str] | None, typer.Option("--header", metavar="'Name: value'", help="Sent with every request.")
     ] = None,
     option: Annotated[list[str] | None, typer.Option("--option", metavar="KEY=VALUE", help="An aria2 option.")] = None,
-    priority: Annotated[str, typer.Option("--priority", metavar="NAME", help=f"One of {PRIORITIES}.")] = "normal",
+    priority: Annotated[
+        str,
+        typer.Option(
+            "--priority", metavar="NAME", help=f"One of {', '.join(PRIORITIES)}.", autocompletion=lambda: PRIORITIES
+        ),
+    ] = "normal",
     not_before: Annotated[
         str | None,
         typer.Option(
@@ -75,11 +79,13 @@ async def add(
         ),
     ] = None,
     node: Annotated[
-        str | None, typer.Option("--node", metavar="NODE", help="Run only on this node.", rich_help_panel=NODE_PANEL)
+        str | None, typer.Option("--node", metavar="NODE", help="Run only on this node.", autocompletion=complete_nodes)
     ] = None,
     tag: Annotated[
         list[str] | None,
-        typer.Option("--tag", metavar="KEY=VALUE", help="Run only on nodes with this tag.", rich_help_panel=NODE_PANEL),
+        typer.Option(
+            "--tag", metavar="KEY=VALUE", help="Run only on nodes with this tag.", autocompletion=complete_tags
+        ),
     ] = None,
     deliver_to: Annotated[
         str | None,
@@ -87,19 +93,17 @@ async def add(
             "--deliver-to",
             metavar="NODE",
             help="Where the finished files should end up: a node, KEY=VALUE for all nodes with this tag, or 'all'.",
-            rich_help_panel=NODE_PANEL,
+            autocompletion=complete_nodes,
         ),
     ] = None,
     copies: Annotated[
         str | None,
-        typer.Option(
-            "--copies", metavar="N", help="Keep the files on N nodes, or on 'all'.", rich_help_panel=NODE_PANEL
-        ),
+        typer.Option("--copies", metavar="N", help="Keep the files on N nodes, or on 'all'."),
     ] = None,
     prefer_tag: Annotated[
         list[str] | None,
         typer.Option(
-            "--prefer-tag", metavar="KEY=VALUE", help="Prefer nodes with this tag.", rich_help_panel=NODE_PANEL
+            "--prefer-tag", metavar="KEY=VALUE", help="Prefer nodes with this tag.", autocompletion=complete_tags
         ),
     ] = None,
     max_attempts: Annotated[

@@ -5,6 +5,7 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.cluster_view import cluster_details
+from ariacluster.cli.commands.completion import complete_clusters, complete_nodes
 from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.client.address import normalize
@@ -42,7 +43,11 @@ async def merge(
     invocation: Invocation,
     into: Annotated[
         str,
-        typer.Argument(metavar="[CLUSTER]", help="Id of the other cluster, or its first digits.", show_default=False),
+        typer.Argument(
+            metavar="[CLUSTER]",
+            help="Id of the other cluster, or its first digits.",
+            autocompletion=complete_clusters,
+        ),
     ] = "",
     yes: YesOption = False,
 ) -> None:
@@ -61,9 +66,7 @@ async def merge(
 
 async def join(
     invocation: Invocation,
-    address: Annotated[
-        str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the other cluster.", show_default=False)
-    ],
+    address: Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the other cluster.")],
     yes: YesOption = False,
 ) -> None:
     """Merge this cluster, with all its nodes and tasks, into the cluster of another node. Running downloads continue.
@@ -91,7 +94,10 @@ async def join(
 
 async def transfer(
     invocation: Invocation,
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The new leader. Default: any voter.")] = "",
+    to: Annotated[
+        str,
+        typer.Option("--to", metavar="NODE", help="The new leader. Default: any voter.", autocompletion=complete_nodes),
+    ] = "",
 ) -> None:
     """Make another node the leader, for example before you switch this one off. Downloads are not affected."""
     async with invocation.client() as client:

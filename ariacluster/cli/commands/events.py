@@ -6,9 +6,11 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.cluster_view import event_lines
+from ariacluster.cli.commands.completion import complete_nodes, complete_tasks
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.client.client import NodeClient, node_urls
+from ariacluster.domain.history import Kind
 from ariacluster.messages import to_text
 from ariacluster.protocol.events import Hello, History
 from ariacluster.protocol.resources import HistoryEntry
@@ -47,10 +49,23 @@ async def events(
             "--limit", "-n", metavar="N", min=1, help="Show only the latest N.", show_default=str(DEFAULT_LIMIT)
         ),
     ] = None,
-    task: Annotated[str, typer.Option("--task", metavar="ID", help="Only events of this task.")] = "",
-    node: Annotated[str, typer.Option("--node", metavar="NODE", help="Only events of this node (name or id).")] = "",
+    task: Annotated[
+        str, typer.Option("--task", metavar="ID", help="Only events of this task.", autocompletion=complete_tasks)
+    ] = "",
+    node: Annotated[
+        str,
+        typer.Option(
+            "--node", metavar="NODE", help="Only events of this node (name or id).", autocompletion=complete_nodes
+        ),
+    ] = "",
     kind: Annotated[
-        list[str] | None, typer.Option("--kind", metavar="KIND", help="Only these kinds, e.g. task_failed,node_lost.")
+        list[str] | None,
+        typer.Option(
+            "--kind",
+            metavar="KIND",
+            help="Only these kinds, e.g. task_failed,node_lost.",
+            autocompletion=lambda: [kind.value for kind in Kind],
+        ),
     ] = None,
 ) -> None:
     """Show the history of the cluster, and new events.

@@ -10,6 +10,7 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.cluster_view import drain_sentence, node_details, node_table
+from ariacluster.cli.commands.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.progress_view import print_result
@@ -22,7 +23,10 @@ from ariacluster.protocol.resources import NodeResource
 INTERVAL = 1.0
 """Seconds between two requests while waiting for a node to drain: nodes report once a second."""
 
-Node = Annotated[str, typer.Argument(metavar="NODE", help="Name or id of the node.", show_default=False)]
+Node = Annotated[
+    str,
+    typer.Argument(metavar="NODE", help="Name or id of the node.", autocompletion=complete_nodes),
+]
 
 
 def add_to(app: typer.Typer) -> None:

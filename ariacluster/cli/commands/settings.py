@@ -11,7 +11,7 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.render import Cell, Column, table
 from ariacluster.cli.safe_text import plain
-from ariacluster.domain.settings import SETTINGS, ClusterSettings
+from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.protocol.requests import SettingsPatch
 
 LIMITS = "origin_limits"
@@ -48,6 +48,20 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
 """By kind of setting. The second argument is the key, for the error message."""
 
 
+def _complete_pair(ctx: typer.Context, incomplete: str) -> list[str]:
+    """Return the keys, or the values of `strategy`."""
+    # Bash splits KEY=VALUE into three words, and replaces only the value.
+    previous = [word for word in ctx.params["pairs"] or () if word != "="]
+    if previous and previous[-1] in SETTINGS:
+        return [strategy.value for strategy in Strategy if previous[-1] == "strategy"]
+    if incomplete.startswith("strategy="):
+        return [f"strategy={strategy.value}" for strategy in Strategy]
+    keys = [f"{key}." if key == LIMITS else f"{key}=" for key in SETTINGS if key.startswith(incomplete)]
+    if len(keys) == 1:  # shells add a space after a single match, so offer a second one
+        keys.append(keys[0] + ("HOST=N" if keys[0] == f"{LIMITS}." else DEFAULT))
+    return keys
+
+
 def add_to(app: typer.Typer) -> None:
     examples = [
         "ariacluster settings get                     # all settings with their values and meaning",
@@ -69,7 +83,12 @@ def add_to(app: typer.Typer) -> None:
 async def get(
     invocation: Invocation,
     key: Annotated[
-        str | None, typer.Argument(metavar="KEY", help="Print only the value of this setting.", show_default=False)
+        str | None,
+        typer.Argument(
+            metavar="KEY",
+            help="Print only the value of this setting.",
+            autocompletion=lambda: list(SETTINGS),
+        ),
     ] = None,
 ) -> int:
     """Show the settings."""
@@ -94,7 +113,12 @@ async def get(
 async def set_(
     invocation: Invocation,
     pairs: Annotated[
-        list[str], typer.Argument(metavar="KEY=VALUE", help="One or more settings to change.", show_default=False)
+        list[str],
+        typer.Argument(
+            metavar="KEY=VALUE",
+            help="One or more settings to change.",
+            autocompletion=_complete_pair,
+        ),
     ],
 ) -> None:
     """Change settings for all nodes."""

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.commands import task_actions, task_files
+from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.progress_view import watch_all, watch_tasks
 from ariacluster.cli.task_filters import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of
@@ -52,7 +53,12 @@ async def ls(
     search: SearchOption = "",
     sort: Annotated[
         str,
-        typer.Option("--sort", metavar="KEY", help=f"Sort by {', '.join(routes.SORTS)}; -KEY reverses the order."),
+        typer.Option(
+            "--sort",
+            metavar="KEY",
+            help=f"Sort by {', '.join(routes.SORTS)}; -KEY reverses the order.",
+            autocompletion=lambda: routes.SORTS,
+        ),
     ] = "",
     limit: Annotated[
         int, typer.Option("--limit", "-n", metavar="N", min=1, help="Show at most N tasks.")
@@ -141,7 +147,11 @@ async def watch(
     invocation: Invocation,
     tasks: Annotated[
         list[str] | None,
-        typer.Argument(metavar="ID", help="Task ids, or their first digits. Default: all unfinished tasks."),
+        typer.Argument(
+            metavar="ID",
+            help="Task ids, or their first digits. Default: all unfinished tasks.",
+            autocompletion=complete_tasks,
+        ),
     ] = None,
 ) -> int:
     """Follow tasks until they finish. Ctrl-C stops watching, not the downloads.

@@ -7,6 +7,7 @@ import msgspec
 import typer
 from rich.text import Text
 
+from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation, Work, command
 from ariacluster.cli.output import exit_code
@@ -14,7 +15,6 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.submit import ARGUMENTS, PRIORITIES, parse_copies, parse_pairs, parse_start_time
 from ariacluster.cli.task_filters import (
-    SELECT_PANEL,
     NodeOption,
     SearchOption,
     StateOption,
@@ -31,17 +31,26 @@ from ariacluster.protocol.requests import TaskFilter, TaskPatch
 from ariacluster.protocol.resources import BulkResult
 from ariacluster.units import format_count, format_size, plural
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="Task id, or its first digits.", show_default=False)]
+TaskArgument = Annotated[
+    str,
+    typer.Argument(metavar="ID", help="Task id, or its first digits.", autocompletion=complete_tasks),
+]
 TaskArguments = Annotated[
-    list[str], typer.Argument(metavar="ID", help="Task ids, or their first digits.", show_default=False)
+    list[str],
+    typer.Argument(metavar="ID", help="Task ids, or their first digits.", autocompletion=complete_tasks),
 ]
 OptionalTaskArguments = Annotated[
     list[str] | None,
-    typer.Argument(metavar="ID", help="Task ids, or their first digits; - reads them from stdin.", show_default=False),
+    typer.Argument(
+        metavar="ID",
+        help="Task ids, or their first digits; - reads them from stdin.",
+        autocompletion=complete_tasks,
+    ),
 ]
-AllOption = Annotated[
-    bool, typer.Option("--all", "-a", help="All tasks that allow this action.", rich_help_panel=SELECT_PANEL)
+TargetOption = Annotated[
+    str, typer.Option("--to", metavar="NODE", help="The target node.", autocompletion=complete_nodes)
 ]
+AllOption = Annotated[bool, typer.Option("--all", "-a", help="All tasks that allow this action.")]
 
 MAX_SHOWN = 10
 """Number of failed tasks that a bulk action lists one by one."""
@@ -181,7 +190,9 @@ async def edit(
     ] = None,
     priority: Annotated[
         str | None,
-        typer.Option("--priority", metavar="NAME", help=f"One of {PRIORITIES}."),
+        typer.Option(
+            "--priority", metavar="NAME", help=f"One of {', '.join(PRIORITIES)}.", autocompletion=lambda: PRIORITIES
+        ),
     ] = None,
     max_attempts: Annotated[
         int | None, typer.Option("--max-attempts", metavar="N", min=1, help="Attempts before the task fails.")
@@ -191,16 +202,27 @@ async def edit(
         typer.Option("--not-before", metavar="TIME", help="Start after this time: 2026-12-24T18:00, 22:00, 2h or now."),
     ] = None,
     node: Annotated[
-        str | None, typer.Option("--node", metavar="NODE", help="Run only on this node, or on 'any'.")
+        str | None,
+        typer.Option(
+            "--node", metavar="NODE", help="Run only on this node, or on 'any'.", autocompletion=complete_nodes
+        ),
     ] = None,
     tag: Annotated[
         list[str] | None,
-        typer.Option("--tag", metavar="KEY=VALUE", help="Run only on nodes with this tag; KEY= removes it."),
+        typer.Option(
+            "--tag",
+            metavar="KEY=VALUE",
+            help="Run only on nodes with this tag; KEY= removes it.",
+            autocompletion=complete_tags,
+        ),
     ] = None,
     deliver_to: Annotated[
         str | None,
         typer.Option(
-            "--deliver-to", metavar="NODE", help="Where the finished files should end up; '' for no other node."
+            "--deliver-to",
+            metavar="NODE",
+            help="Where the finished files should end up; '' for no other node.",
+            autocompletion=complete_nodes,
         ),
     ] = None,
     copies: Annotated[
@@ -208,7 +230,12 @@ async def edit(
     ] = None,
     prefer_tag: Annotated[
         list[str] | None,
-        typer.Option("--prefer-tag", metavar="KEY=VALUE", help="Prefer nodes with this tag; KEY= removes it."),
+        typer.Option(
+            "--prefer-tag",
+            metavar="KEY=VALUE",
+            help="Prefer nodes with this tag; KEY= removes it.",
+            autocompletion=complete_tags,
+        ),
     ] = None,
 ) -> int:
     """Change the options of a task. A running task keeps its partial file.
@@ -252,7 +279,7 @@ async def edit(
 async def move(
     invocation: Invocation,
     tasks: TaskArguments,
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The target node.", show_default=False)],
+    to: TargetOption,
 ) -> int:
     """Move tasks to another node, with their partial or finished files.
 
@@ -264,7 +291,7 @@ async def move(
 async def copy(
     invocation: Invocation,
     tasks: TaskArguments,
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The target node.", show_default=False)],
+    to: TargetOption,
 ) -> int:
     """Copy the files of completed tasks to another node, over the LAN. Until it is done, the copy is a task of its own."""
     return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.copy(ref, to), {"node": "--to"})
@@ -273,9 +300,7 @@ async def copy(
 async def relink(
     invocation: Invocation,
     task: TaskArgument,
-    urls: Annotated[
-        list[str], typer.Argument(metavar="URL", help="The new link; several links are mirrors.", show_default=False)
-    ],
+    urls: Annotated[list[str], typer.Argument(metavar="URL", help="The new link; several links are mirrors.")],
     header: Annotated[
         list[str] | None,
         typer.Option(

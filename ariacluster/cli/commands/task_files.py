@@ -13,6 +13,7 @@ import msgspec
 import typer
 
 from ariacluster import units
+from ariacluster.cli.commands.task_actions import TaskArgument
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import portable_paths
@@ -29,8 +30,6 @@ MAX_OUTAGE_S = 60.0
 """Seconds without a new byte after which an interrupted download fails."""
 
 RETRY_DELAY_S = 1.0
-
-Ref = Annotated[str, typer.Argument(metavar="ID", help="Task id, or its first digits.", show_default=False)]
 
 
 class SavedFile(msgspec.Struct, frozen=True):
@@ -49,7 +48,7 @@ def add_to(tasks: typer.Typer) -> None:
 
 async def get(
     invocation: Invocation,
-    task: Ref,
+    task: TaskArgument,
     path: Annotated[
         str, typer.Option("--out", "-O", metavar="PATH", help="Save it as this file, or into this folder.")
     ] = "",
@@ -85,7 +84,7 @@ async def get(
 
 async def share(
     invocation: Invocation,
-    task: Ref,
+    task: TaskArgument,
     file: Annotated[
         int | None, typer.Option("--file", metavar="N", min=1, help="Share only this file, from 1.")
     ] = None,

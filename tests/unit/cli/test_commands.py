@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from ariacluster.cli.cluster_view import StatusDocument
-from ariacluster.cli.framework import load
 from ariacluster.cli.main import build
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
@@ -644,7 +643,7 @@ def every_command() -> list[list[str]]:
     """The words of each, the hidden ones too; without those that only hand over to another program."""
     root: Any = build()
     found = []
-    for name, command in ((name, load(command)) for name, command in root.commands.items()):
+    for name, command in ((name, getattr(command, "command", command)) for name, command in root.commands.items()):
         actions = getattr(command, "commands", None)
         if actions is not None:
             found += [[name, action] for action in actions]

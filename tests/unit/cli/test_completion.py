@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from typer._completion_classes import BashComplete
 
-from ariacluster.cli.commands.completion import SCRIPTS, CompletionSource, complete
 from ariacluster.cli.main import build
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.settings import SETTINGS
@@ -32,7 +32,8 @@ async def fake() -> AsyncIterator[FakeNode]:
 
 
 def offered(line: str, url: str = NOBODY) -> list[str]:
-    return [item.word for item in complete(ROOT, line.split(" "), CompletionSource(url))]
+    words = ["--url", url, *line.split(" ")]
+    return [item.value for item in BashComplete(ROOT, {}, "ariacluster", "").get_completions(words[:-1], words[-1])]
 
 
 async def asked(line: str, fake: FakeNode) -> list[str]:
@@ -49,17 +50,18 @@ def test_completion_offers_commands() -> None:
 def test_completion_offers_options_and_values() -> None:
     assert "--state" in offered("task ls --") and "--help" in offered("status -")
     assert offered("task ls --state pa") == ["paused"]
-    assert offered("task ls --state=failed,pa") == ["--state=failed,paused"]
+    assert offered("task ls --state=failed,pa") == ["failed,paused"]
     assert offered("-o j") == offered("status -o j") == ["json"]
     assert offered("add --priority u") == ["urgent"]
-    assert "-speed" in offered("task ls --sort -") and "node_lost" in offered("events --kind n")
-    assert offered("add http://x ") == offered("add --input-file ") == [":files"]
+    assert "speed" in offered("task ls --sort ") and "node_lost" in offered("events --kind n")
+    assert offered("add http://x ") == offered("add --input-file ") == [], "so the shell offers files"
     assert offered("task rm -- --") == []
 
 
 def test_completion_offers_settings() -> None:
     assert offered("settings get str") == ["strategy"]
     assert offered("settings set strategy=r") == ["strategy=round_robin", "strategy=random"]
+    assert offered("settings set strat") == ["strategy=", "strategy=default"], "so the shell adds no space"
     keys = {word.rstrip("=.") for word in offered("settings set min_free=1G ")}
     assert keys == set(SETTINGS)
 
@@ -67,6 +69,7 @@ def test_completion_offers_settings() -> None:
 async def test_completion_offers_names_from_the_node(fake: FakeNode) -> None:
     assert await asked("node drain ", fake) == ["alpha", "pi"], "a name that needs quotes is not offered"
     assert await asked("task ls --node p", fake) == await asked("cluster transfer --to p", fake) == ["pi"]
+    assert await asyncio.to_thread(offered, f"node drain --url {fake.url} p") == ["pi"], "the last --url counts"
     assert await asked("add --tag pl", fake) == ["place=attic"]
     assert await asked("task move 1 --to al", fake) == ["alpha"]
     fake.others = [OtherClusterResource(id="3f5512ba", members=3, nodes=["attic"])]
@@ -98,53 +101,45 @@ async def test_completion_is_silent_on_errors(fake: FakeNode, monkeypatch: pytes
         held.set()
 
 
-async def test_complete_command_prints_completions(fake: FakeNode) -> None:
-    ran = await ariacluster("__complete", "node", "drain", "", url=fake.url)
-    assert (ran.code, ran.out, ran.err) == (0, "alpha\tleader, online\npi\tonline\n", "")
-    ran = await ariacluster("__complete", "--url", fake.url, "node", "drain", "p", url=NOBODY)
-    assert ran.out == "pi\tonline\n"
+async def test_unknown_shell_is_refused() -> None:
     assert (await ariacluster("completion", "tcsh")).code == 2
 
 
 def shell(name: str, script: str, url: str, folder: Path) -> str:
     if shutil.which(name) is None:
         pytest.skip(f"{name} is not installed here")
-    (folder / "script").write_text(SCRIPTS[name])
     environ = {**os.environ, "ARIACLUSTER_URL": url, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    command = [name, *(["--norc"] if name == "bash" else []), "-c", script]
+    command = [
+        name,
+        *(["--norc"] if name == "bash" else []),
+        "-c",
+        f"ariacluster completion {name} > script; . ./script; {script}",
+    ]
     ran = subprocess.run(command, cwd=folder, env=environ, capture_output=True, text=True, timeout=30, check=True)
     return ran.stdout
 
 
-@pytest.mark.parametrize(
-    ("line", "words", "reply"),
-    [
-        ("ariacluster ta", ["ariacluster", "ta"], "[task]"),
-        ("x; ariacluster node drain ", ["ariacluster", "node", "drain", ""], "[alpha][pi]"),
-        ("ariacluster settings set strategy=ra", ["ariacluster", "settings", "set", "strategy", "=", "ra"], "[random]"),
-        ("ariacluster add --tag a= --node p", ["ariacluster", "add", "--tag", "a", "=", "--node", "p"], "[pi]"),
-    ],
-)
-async def test_bash(fake: FakeNode, tmp_path: Path, line: str, words: list[str], reply: str) -> None:
-    listed = " ".join(f"'{word}'" for word in words)
+async def test_bash(fake: FakeNode, tmp_path: Path) -> None:
     script = (
-        f"compopt() {{ :; }}; . ./script; COMP_LINE='{line}' COMP_POINT={len(line)} COMP_CWORD={len(words) - 1}; "
-        f"COMP_WORDS=({listed}); _ariacluster; printf '[%s]' \"${{COMPREPLY[@]}}\""
+        'tab() { COMP_WORDS=(ariacluster "$@") COMP_CWORD=$#; _ariacluster_completion ariacluster; echo ${COMPREPLY[@]}; }; '
+        "tab --version ta; tab node drain ''; tab settings set strategy = ra; tab add --tag a = --node p"
     )
-    assert await asyncio.to_thread(shell, "bash", script, fake.url, tmp_path) == reply
+    assert await asyncio.to_thread(shell, "bash", script, fake.url, tmp_path) == "task\nalpha pi\nrandom\npi\n"
 
 
 async def test_fish(fake: FakeNode, tmp_path: Path) -> None:
-    script = 'source ./script; complete -C "ariacluster node drain "; complete -C "ariacluster add scr"'
+    script = 'complete -C "ariacluster node drain "; complete -C "ariacluster add scr"'
     known = await asyncio.to_thread(shell, "fish", script, fake.url, tmp_path)
     assert known == "alpha\tleader, online\npi\tonline\nscript\n"
 
 
-async def test_zsh(fake: FakeNode, tmp_path: Path) -> None:
+async def test_zsh_runs_nothing_from_a_task_name(fake: FakeNode, tmp_path: Path) -> None:
+    fake.put(task(4, name="\\$(id) `id` [/b].iso"))
     script = (
-        "compdef() { :; }; _describe() { print -r -- $whole / $open; }; _files() { print files; }; . ./script; "
-        "words=(ariacluster node drain ''); CURRENT=4; _ariacluster; "
-        "words=(ariacluster settings set strat); _ariacluster; words=(ariacluster add ''); CURRENT=3; _ariacluster"
+        "_arguments() { print -r -- $1; }; _files() { print files; }; "
+        'tab() { words=(ariacluster "$@"); CURRENT=$#words; _ariacluster_completion; }; '
+        "tab node drain ''; tab add ''; tab task show 00000004"
     )
-    known = await asyncio.to_thread(shell, "zsh", script, fake.url, tmp_path)
-    assert known == "alpha:leader, online pi:online /\n/ strategy=:\nfiles\n"
+    nodes, files, tasks = (await asyncio.to_thread(shell, "zsh", script, fake.url, tmp_path)).splitlines()
+    assert (nodes, files) == ('*: :(("alpha":"leader, online" "pi":"online"))', "files")
+    assert tasks.endswith('___id_ _id_ _/b_.iso"))')
