@@ -1,4 +1,4 @@
-"""Origin servers (`host:port`) of tasks: connections and outages."""
+"""Hold servers (`host:port`) of tasks: connections and outages."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -20,23 +20,22 @@ _PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
 """Fast path for most links."""
 
 
-class Origin(msgspec.Struct, frozen=True, gc=False):
-    """An origin that asked for fewer requests: no node contacts it before `until` (ms since the epoch). `strikes`:
-    consecutive times that it asked."""
+class Hold(msgspec.Struct, frozen=True, gc=False):
+    """An origin that asked for fewer requests: no node contacts it before `until` (ms since the epoch)."""
 
     until: int
-    strikes: int
+    consecutive_failures: int = msgspec.field(name="strikes")
 
 
-class Absence(msgspec.Struct, frozen=True, gc=False):
+class Outage(msgspec.Struct, frozen=True, gc=False):
     """An origin that one node cannot reach: the node does not try again before `until` (ms since the epoch).
 
-    `strikes`: consecutive failures, 0 if this node can reach it again but another cannot. `since`: start of the outage.
+    `consecutive_failures`: 0 if this node can reach it again but another cannot. `since`: start of the outage.
     `probe`: id of the task that tests whether the origin is back.
     """
 
     until: int
-    strikes: int = 0
+    consecutive_failures: int = msgspec.field(default=0, name="strikes")
     since: int = 0
     probe: str = ""
 
@@ -50,26 +49,26 @@ class Access(IntEnum):
     FREE = 2
 
 
-WITNESSES = 3
+NODES_TO_CONFIRM_OUTAGE = 3
 """If this many nodes cannot reach an origin, the others do not try."""
 
-FORGIVEN_AFTER_MS = 3_600_000
+BACKOFF_RESET_MS = 3_600_000
 """After this time without a request, earlier problems of an origin are forgotten."""
 
 
-def access(absences: Mapping[str, Absence], node: str, now: int) -> Access:
-    """Return the access of `node`, given the absences of one origin by node. The caller checks whether a probe is still
+def access(outages: Mapping[str, Outage], node: str, now: int) -> Access:
+    """Return the access of `node`, given the outages of one origin by node. The caller checks whether a probe is still
     running."""
-    recent = {name: absence for name, absence in absences.items() if absence.until + FORGIVEN_AFTER_MS > now}
-    if not any(absence.strikes for absence in recent.values()):
+    recent = {name: outage for name, outage in outages.items() if outage.until + BACKOFF_RESET_MS > now}
+    if not any(outage.consecutive_failures for outage in recent.values()):
         return Access.FREE
     own = recent.get(node)
     if own is None:
-        away = sum(absence.until > now for absence in recent.values() if absence.strikes)
-        return Access.PROBE if away < WITNESSES else Access.NONE
-    if not own.strikes and not own.probe:
+        failing = sum(outage.until > now for outage in recent.values() if outage.consecutive_failures)
+        return Access.PROBE if failing < NODES_TO_CONFIRM_OUTAGE else Access.NONE
+    if not own.consecutive_failures and not own.probe:
         return Access.FREE
-    return Access.NONE if own.strikes and own.until > now else Access.PROBE
+    return Access.NONE if own.consecutive_failures and own.until > now else Access.PROBE
 
 
 def origins_of(spec: TaskSpec) -> tuple[str, ...]:

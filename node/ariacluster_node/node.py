@@ -344,7 +344,7 @@ class Node:
             cluster_id=membership.cluster_id,
             key=self._peer_client.key,
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
-            found=self._wiring.local_node.creates_log,
+            bootstrap=self._wiring.local_node.creates_log,
             folder=self._node_state.log_folder(membership.cluster_id),
             on_failure=self._fail,
             admission=self._admission,

@@ -152,7 +152,7 @@ class Stage:
         origin = self.fleet.origins[ORIGIN]
         origin.at_most, origin.retry_after = -1, 6_000
         self.home.aria2c_dies()
-        self.until(lambda: ORIGIN in self.fleet.truth.origins)
+        self.until(lambda: ORIGIN in self.fleet.truth.holds)
 
 
 class State(NamedTuple):

@@ -320,7 +320,7 @@ class Fleet:
             if isinstance(command, Move):
                 continue
             for origin in origins_of(table.tasks[command.task].spec):
-                if (hold := table.origins.get(origin)) and hold.until > now:
+                if (hold := table.holds.get(origin)) and hold.until > now:
                     raise self.broken(f"{origin} is on hold", command.task)
                 opened[origin] = opened.get(origin, table.connections_to(origin)) + (command.connections or 8)
                 limit = table.settings.limit_of(origin)

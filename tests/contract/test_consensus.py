@@ -57,7 +57,9 @@ class Site:
         """Erase the node's disk."""
         shutil.rmtree(self._folder / name, ignore_errors=True)
 
-    async def up(self, name: str, knows: str = "", *, found: bool = False, compact_entries: int = 20_000) -> Consensus:
+    async def up(
+        self, name: str, knows: str = "", *, bootstrap: bool = False, compact_entries: int = 20_000
+    ) -> Consensus:
         """Start `name` with a new state machine and the addresses of the nodes in `knows`."""
         machine, listens = Ledger(), self.address(name)
         addresses = {other: self.address(other) for other in knows if other != name}
@@ -69,7 +71,7 @@ class Site:
                 me=name,
                 listens=listens,
                 addresses=addresses,
-                found=found,
+                bootstrap=bootstrap,
                 compact_entries=compact_entries,
             )
         else:
@@ -80,7 +82,7 @@ class Site:
                 cluster_id="c" * 16,
                 key=KEY,
                 addresses=addresses,
-                found=found,
+                bootstrap=bootstrap,
                 folder=self._folder / name,
                 compact_entries=compact_entries,
                 on_failure=self.failures.append,
@@ -92,7 +94,7 @@ class Site:
     async def founded(self, voters: str = "abc", *, compact_entries: int = 20_000) -> None:
         """Create a cluster: the first node bootstraps it, the others join as learners and are promoted."""
         first, others = voters[0], voters[1:]
-        await self.up(first, voters, found=True, compact_entries=compact_entries)
+        await self.up(first, voters, bootstrap=True, compact_entries=compact_entries)
         for name in others:
             await self.up(name, voters, compact_entries=compact_entries)
             await self.promote(name)
@@ -221,7 +223,7 @@ async def test_payload_up_to_the_limit_is_unchanged(site: Site) -> None:
 
 
 async def test_oversized_payload_is_refused(site: Site) -> None:
-    await site.up("a", found=True)
+    await site.up("a", bootstrap=True)
     with pytest.raises(InvalidInput):
         await site.nodes["a"].propose(bytes(MAX_PROPOSAL_BYTES + 1), timeout=5.0)
 
@@ -236,7 +238,7 @@ async def test_leader_refuses_unsupported_payload(site: Site) -> None:
 
 
 async def test_single_node_works(site: Site) -> None:
-    node = await site.up("a", found=True)
+    node = await site.up("a", bootstrap=True)
     await propose(site, "a", b"one")
     status = node.status()
     assert status.is_leader and status.has_quorum and status.ready
@@ -267,13 +269,13 @@ async def test_applied_index_converges(site: Site) -> None:
 
 
 async def test_cancelled_start_leaks_nothing(site: Site) -> None:
-    starting = asyncio.create_task(site.up("a", found=True))
+    starting = asyncio.create_task(site.up("a", bootstrap=True))
     await asyncio.sleep(0)  # let it start
     starting.cancel()
     with contextlib.suppress(asyncio.CancelledError):  # the fake has nothing to wait for
         await (await starting).stop()
     assert [thread for thread in threading.enumerate() if thread.name == "raft"] == []
-    node = await site.up("a", found=True)
+    node = await site.up("a", bootstrap=True)
     await until(lambda: node.status().is_leader)
 
 
@@ -323,7 +325,7 @@ async def test_second_bootstrap_keeps_existing_state(site: Site) -> None:
     await site.founded("ab")
     await propose(site, "a", b"one")
     await site.down("ab")
-    node = await site.up("a", "ab", found=True)
+    node = await site.up("a", "ab", bootstrap=True)
     with pytest.raises(NoLeader):
         await node.propose(b"alone", timeout=1.5)
     assert node.status().voters == ("a", "b")
@@ -406,7 +408,7 @@ async def test_stop_fails_pending_calls(site: Site) -> None:
 
 
 async def test_cluster_grows_from_one_to_three(site: Site) -> None:
-    founder = await site.up("a", found=True)
+    founder = await site.up("a", bootstrap=True)
     await propose(site, "a", b"one")
     term = founder.status().term
     for joiner in "bc":
@@ -427,7 +429,7 @@ async def test_cluster_grows_from_one_to_three(site: Site) -> None:
 
 
 async def test_learners_apply_and_propose_but_do_not_vote(site: Site) -> None:
-    await site.up("a", found=True)
+    await site.up("a", bootstrap=True)
     for learner in "bc":
         await site.up(learner, "a")
     await propose(site, "b", b"one")
@@ -448,7 +450,7 @@ async def test_learners_apply_and_propose_but_do_not_vote(site: Site) -> None:
 
 
 async def test_joining_node_receives_a_snapshot(site: Site) -> None:
-    await site.up("a", found=True, compact_entries=20)
+    await site.up("a", bootstrap=True, compact_entries=20)
     payloads = [b"%d" % number + bytes(5000) for number in range(50)]
     for payload in payloads:
         await propose(site, "a", payload)
@@ -462,7 +464,7 @@ async def test_joining_node_receives_a_snapshot(site: Site) -> None:
 
 
 async def test_only_the_leader_changes_voters_and_one_at_a_time(site: Site) -> None:
-    await site.up("a", found=True)
+    await site.up("a", bootstrap=True)
     for learner in "bc":
         await site.up(learner, "a")
         await until(lambda: site.nodes[learner].status().ready)  # noqa: B023
@@ -486,7 +488,7 @@ async def test_only_the_leader_changes_voters_and_one_at_a_time(site: Site) -> N
 
 
 async def test_unreachable_node_is_not_promoted(site: Site) -> None:
-    await site.up("a", found=True)
+    await site.up("a", bootstrap=True)
     await propose(site, "a", b"alone")
     with pytest.raises(Unavailable):
         await site.nodes["a"].add_voter("z", timeout=2.0)
@@ -613,7 +615,7 @@ async def test_leadership_transfers_to_the_named_node(site: Site) -> None:
 
 
 async def test_leadership_transfer_needs_a_target(site: Site) -> None:
-    node = await site.up("a", found=True)
+    node = await site.up("a", bootstrap=True)
     await site.up("b", "a")
     await propose(site, "b", b"one")
     with pytest.raises(Unavailable):
@@ -678,7 +680,7 @@ async def test_start_without_quorum_elects_no_leader(site: Site) -> None:
 
 
 async def test_status_changes_notify_listeners(site: Site) -> None:
-    node = await site.up("a", "abc", found=True)
+    node = await site.up("a", "abc", bootstrap=True)
     known: list[tuple[str | None, tuple[str, ...]]] = []
     node.on_change(lambda: known.append((node.status().leader, node.status().voters)))
     for name in "bc":

@@ -70,7 +70,7 @@ class Watched:
             control=ports + 1,
             folder=str(folder / me),
             addresses=addresses or {},
-            found=me == "a",
+            bootstrap=me == "a",
             audit=str(folder / f"{me}.audit"),
         )
         self.raft = Path(self.setup.folder, "raft")
@@ -502,7 +502,7 @@ async def test_other_pysyncobj_version_is_refused(tmp_path: Path, monkeypatch: p
         cluster_id="c" * 16,
         key=b"k" * 32,
         addresses={},
-        found=True,
+        bootstrap=True,
         folder=tmp_path / "raft",
     )
     try:

@@ -83,7 +83,7 @@ class Five:
     def up(self) -> list[Member]:
         return [member for member in self.members if member.process is not None]
 
-    async def start(self, member: Member, *, found: bool = False) -> None:
+    async def start(self, member: Member, *, bootstrap: bool = False) -> None:
         if member.folder not in self.folders:
             self.folders.append(member.folder)
         setup = Setup(
@@ -92,7 +92,7 @@ class Five:
             control=member.control,
             folder=str(member.folder),
             addresses={other.me: other.address for other in self.members if other is not member},
-            found=found,
+            bootstrap=bootstrap,
             compact_entries=300,
             keep_entries=100,
         )
@@ -319,7 +319,7 @@ async def test_five_nodes_stay_consistent_under_random_faults(tmp_path: Path) ->
         five, truth = Five(tmp_path, stack), Truth()
         play = Play(five, truth)
         first, *others = five.members
-        await five.start(first, found=True)
+        await five.start(first, bootstrap=True)
         await table_of(first)
         for member in others:
             await five.start(member)

@@ -16,7 +16,7 @@ SIZE = 12_000_000
 RATE = 800_000
 """File size in bytes, and bytes per second."""
 
-PATIENT = ("--node-timeout", "60")
+LONG_TIMEOUT = ("--node-timeout", "60")
 """A node that starts slowly on a busy machine keeps its downloads."""
 
 
@@ -24,7 +24,7 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
     share = tmp_path / "share"
     async with (
         origin.serving() as web,
-        nodes.cluster(tmp_path / "nodes", 3, downloads=share, arguments=PATIENT) as cluster,
+        nodes.cluster(tmp_path / "nodes", 3, downloads=share, arguments=LONG_TIMEOUT) as cluster,
     ):
         paths = {}
         for number in range(6):
@@ -48,7 +48,7 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
         await killed.kill()
         await stopped.stop()
         for node in (killed, stopped):
-            await node.start("--no-mdns", *PATIENT)
+            await node.start("--no-mdns", *LONG_TIMEOUT)
         tasks = await cluster.finished(list(paths), timeout=120)
         assert [(task["status"], task["attempt"], task["failures"]) for task in tasks] == [("completed", 1, [])] * 6
         for task in tasks:

@@ -133,7 +133,7 @@ class Chaos:
     async def _drain(self, victim: Host) -> None:
         await self._ask("POST", f"/nodes/{victim.name}/drain", {"finish_within": self._jitter.choice([0, 0, 1])})
         await self._breathe()
-        await self._ask("POST", f"/nodes/{victim.name}/undrain", patient=True)
+        await self._ask("POST", f"/nodes/{victim.name}/undrain", retry=True)
 
     async def _move(self, victim: Host) -> None:
         running = await self._ask("GET", "/tasks?state=downloading,queued&limit=20") or []
@@ -147,7 +147,7 @@ class Chaos:
             await self._ask("POST", f"/tasks/{task['id']}/pause")
         await self._breathe()
         for task in running[:3]:
-            await self._ask("POST", f"/tasks/{task['id']}/resume", patient=True)
+            await self._ask("POST", f"/tasks/{task['id']}/resume", retry=True)
 
     async def _breathe(self, most: float = 3.0) -> None:
         await asyncio.sleep(self._jitter.uniform(0.3, most))
@@ -166,12 +166,12 @@ class Chaos:
         size = self._sizes[name] = int(self._jitter.uniform(least, most))
         options: dict[str, int] = {"rate": RATE} if size > 1_000_000 else {}
         body = {"url": self._origin.url(f"/bytes/{size}/{name}", **options), "out": name, "max_attempts": 100}
-        task = await self._ask("POST", "/tasks", body, key=name, patient=True)
+        task = await self._ask("POST", "/tasks", body, key=name, retry=True)
         assert task is not None
         self._ids[name] = task["id"]
 
-    async def _ask(self, method: str, path: str, body: Any = None, *, key: str = "", patient: bool = False) -> Any:
-        """Send a request to a running node. Return None if it is refused, or with `patient` retry until it succeeds."""
+    async def _ask(self, method: str, path: str, body: Any = None, *, key: str = "", retry: bool = False) -> Any:
+        """Send a request to a running node. Return None if it is refused, or with `retry` retry until it succeeds."""
         deadline = time.monotonic() + 60
         while True:
             for host in self._jitter.sample(self._lab.hosts, len(self._lab.hosts)):
@@ -189,7 +189,7 @@ class Chaos:
                             return None  # no longer applicable
                 except (aiohttp.ClientError, TimeoutError, OSError, Refused):
                     continue
-            if not patient:
+            if not retry:
                 return None
             if time.monotonic() > deadline:
                 raise AssertionError(f"no node accepted {method} {path} {body} for a minute")
@@ -203,7 +203,7 @@ class Chaos:
         for host in await self._lab.look():
             if not host.facts.running:
                 await self._again(host)
-            await self._ask("POST", f"/nodes/{host.name}/undrain", patient=True)
+            await self._ask("POST", f"/nodes/{host.name}/undrain", retry=True)
         await self._lab.alive()
         deadline = time.monotonic() + within
         while True:
@@ -211,7 +211,7 @@ class Chaos:
             open_ones = [task for task in listed if task["status"] not in FINAL]
             for task in open_ones:
                 if task["status"] == "paused":
-                    await self._ask("POST", f"/tasks/{task['id']}/resume", patient=True)
+                    await self._ask("POST", f"/tasks/{task['id']}/resume", retry=True)
             if not open_ones and len(listed) == len(self._ids) and not staging_leftovers(self._lab.hosts):
                 return listed
             if time.monotonic() > deadline:
@@ -224,7 +224,7 @@ class Chaos:
         ids = list(self._ids.values())
         for start in range(0, len(ids), 200):
             wanted = ",".join(ids[start : start + 200])
-            listed += await self._ask("GET", f"/tasks?limit=1000&fresh=true&ids={wanted}", patient=True)
+            listed += await self._ask("GET", f"/tasks?limit=1000&fresh=true&ids={wanted}", retry=True)
         return listed
 
     def judge(self, listed: list[dict[str, Any]]) -> list[str]:

@@ -46,8 +46,8 @@ def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: 
             code, message = story[len(begun) % len(story)]
             begun.append(now)
             report(Fail("t", command.attempt, cause(code, message).kind, code, message, jitter))
-        holds = [hold.until for hold in table.origins.values()]
-        holds += [absence.until for absences in table.absences.values() for absence in absences.values()]
+        holds = [hold.until for hold in table.holds.values()]
+        holds += [outage.until for outages in table.outages.values() for outage in outages.values()]
         now = min((due for due in (*holds, table.tasks["t"].not_before) if due > now), default=now + 60_000)
     assert table.tasks["t"].state is TaskState.FAILED
     assert max(sum(at <= other < at + HOUR_MS for other in begun) for at in begun) <= MOST_IN_AN_HOUR

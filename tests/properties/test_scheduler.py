@@ -95,7 +95,7 @@ class Situation:
     def __repr__(self) -> str:
         rows = "\n  ".join(map(str, self.table.tasks.values()))
         views = "\n  ".join(map(str, self.views.values()))
-        return f"at {self.now}, {self.table.settings}, {self.table.origins}, rows:\n  {rows}\nviews:\n  {views}"
+        return f"at {self.now}, {self.table.settings}, {self.table.holds}, rows:\n  {rows}\nviews:\n  {views}"
 
     def decide(self) -> list[Command]:
         return decide(self.table, self.views.values(), self.now, node_timeout=NODE_TIMEOUT)
@@ -173,7 +173,7 @@ class Situation:
     def may_ask(self, task: Task) -> bool:
         for origin in origins_of(task.spec):
             limit = self.table.settings.limit_of(origin)
-            hold = self.table.origins.get(origin)
+            hold = self.table.holds.get(origin)
             if (hold and hold.until > self.now) or (limit and self.connections(origin) >= limit):
                 return False
         return True
@@ -231,7 +231,7 @@ class Situation:
     def _judge_release(self, task: Task) -> None:
         assert task.assigned_to is not None
         if not self.lost(task.assigned_to):
-            holds = [self.table.origins[origin] for origin in origins_of(task.spec) if origin in self.table.origins]
+            holds = [self.table.holds[origin] for origin in origins_of(task.spec) if origin in self.table.holds]
             assert task.state is TaskState.QUEUED, "taken from a node that is not lost"
             assert any(hold.until > self.now + LONG_HOLD_MS for hold in holds), "released without a reason"
 

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 class Machine:
     """`name` is the node id. A machine with a new disk counts as a different machine."""
 
-    def __init__(self, world: "World", name: str, number: int, found: tuple[str, ...]) -> None:
+    def __init__(self, world: "World", name: str, number: int, bootstrap: tuple[str, ...]) -> None:
         self.world = world
         self.name = name
-        self.found = found
+        self.bootstrap = bootstrap
         self.port = 7000 + number
         self.host = f"10.0.{number}.1"
         self.disk = TimedDisk(world.rng, world.spend)
@@ -37,7 +37,7 @@ class Machine:
         """Replies that arrive now are delivered again when the node next campaigns or leads."""
         self.saved_replies: list[tuple[str, Message]] = []
         self.lives = 0
-        self.configurations: list[tuple[str, ...]] = [found]
+        self.configurations: list[tuple[str, ...]] = [bootstrap]
         """The voter sets last seen in its log."""
         self.disturbed_at = 0.0
         """The last time it was paused or had a slow disk."""

@@ -210,7 +210,7 @@ class Process:
             self.links.set_address(node, address)
         self.core = Core(
             machine.name,
-            found=machine.found,
+            bootstrap=machine.bootstrap,
             wal=self.wal,
             snapshots=self.snapshots,
             links=_Watched(self),

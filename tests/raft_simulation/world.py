@@ -103,10 +103,10 @@ class World:
 
     # The machines.
 
-    def _add_machine(self, found: tuple[str, ...]) -> Machine:
+    def _add_machine(self, bootstrap: tuple[str, ...]) -> Machine:
         number = len(self.machines) + 1
         name = f"n{number}"
-        machine = self.machines[name] = Machine(self, name, number, found)
+        machine = self.machines[name] = Machine(self, name, number, bootstrap)
         machine.disk.sync_s = self._disk_s
         return machine
 

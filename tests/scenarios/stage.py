@@ -145,15 +145,15 @@ class Stage:
     def _origins(self, words: Words, named: Named) -> list[str]:
         """Show the holds and the granted connections of each origin."""
         known = [
-            f"{origin}: on hold for {format_wait((hold.until - self._now) / 1000)}, throttled {hold.strikes} times"
-            for origin, hold in sorted(self.table.origins.items())
+            f"{origin}: on hold for {format_wait((hold.until - self._now) / 1000)}, throttled {hold.consecutive_failures} times"
+            for origin, hold in sorted(self.table.holds.items())
             if hold.until > self._now
         ]
         known += [
-            f"{origin}: {node} cannot reach it, next try in {format_wait((absence.until - self._now) / 1000)}"
-            for origin, absences in sorted(self.table.absences.items())
-            for node, absence in sorted(absences.items())
-            if absence.until > self._now
+            f"{origin}: {node} cannot reach it, next try in {format_wait((outage.until - self._now) / 1000)}"
+            for origin, outages in sorted(self.table.outages.items())
+            for node, outage in sorted(outages.items())
+            if outage.until > self._now
         ]
         used = sorted({origin for row in self.table.tasks.values() for origin in origins_of(row.spec)})
         known += [f"{origin}: {n} connections" for origin in used if (n := self.table.connections_to(origin))]
@@ -361,7 +361,7 @@ class Stage:
 
     def _hold(self, node: NodeModel) -> None:
         """Mark the tasks whose origin is on hold."""
-        held = {origin for origin, hold in self.table.origins.items() if hold.until > self._now}
+        held = {origin for origin, hold in self.table.holds.items() if hold.until > self._now}
         node.held = {row.id for row in self.table.assigned_to(node.id) if held.intersection(origins_of(row.spec))}
 
     def _propose(self, *commands: Command) -> list[str]:

@@ -140,7 +140,7 @@ class FakeConsensus:
         me: str,
         listens: str = "",
         addresses: Mapping[str, str] | None = None,
-        found: bool = False,
+        bootstrap: bool = False,
         compact_entries: int = 20_000,
     ) -> None:
         self._machine = machine
@@ -148,7 +148,7 @@ class FakeConsensus:
         self._me = me
         self._listens = listens or f"{me}:8001"
         self._where = dict(addresses or {})
-        self._found = found
+        self._bootstrap = bootstrap
         self._compact_entries = compact_entries
         self._applied = 0
         self._ready = False
@@ -161,7 +161,7 @@ class FakeConsensus:
     async def start(self) -> None:
         cluster = self._cluster
         cluster._nodes[self._me] = self
-        if self._found and not cluster.voters:
+        if self._bootstrap and not cluster.voters:
             cluster.voters.append(self._me)
         cluster._settle()
 

@@ -126,7 +126,7 @@ class SiteNode(Wiring):
 
     async def join_log(self) -> None:
         """Start the consensus, and let the services use it."""
-        self.consensus._found = self.local_node.creates_log
+        self.consensus._bootstrap = self.local_node.creates_log
         await self.consensus.start()
         self.replica.attach(self.consensus)
 

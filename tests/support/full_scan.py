@@ -40,7 +40,7 @@ def check(table: ClusterState) -> None:
     for row in rows.values():
         _check_row(row)
     assert all(member.id == node for node, member in table.members.items())
-    assert all(hold.strikes > 0 for hold in table.origins.values())
+    assert all(hold.consecutive_failures > 0 for hold in table.holds.values())
     assert len(table.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.origin_servers import Origin
+from ariacluster.domain.origin_servers import Hold
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     ASSIGNED,
@@ -88,7 +88,7 @@ class Witness:
         self.log: list[Proposal] = []
         self._members = dict(table.members)
         self._policy = table.settings
-        self._origins = dict(table.origins)
+        self._holds = dict(table.holds)
         self._latest = table.latest_submit_at
         self._seq = table.next_seq
         self._assignments = table.assignments
@@ -123,7 +123,7 @@ class Witness:
         table = self.table
         assert table.members == self._members
         assert table.settings == self._policy
-        assert table.origins == self._origins
+        assert table.holds == self._holds
         assert table.latest_submit_at == self._latest
         assert table.next_seq == self._seq
         assert (table.term, table.history.seq) == (self._term, self._history_seq)
@@ -271,8 +271,8 @@ class Witness:
             self._completed.add(key)
         if isinstance(command, Complete):
             for origin in servers(before.spec):  # the origin has recovered
-                if origin in self._origins and at >= self._origins[origin].until:
-                    del self._origins[origin]
+                if origin in self._holds and at >= self._holds[origin].until:
+                    del self._holds[origin]
 
     def _judge_edit(self, command: Edit, before: Task, after: Task, at: int) -> None:
         """Check an edit: a running task continues unless the edit affects aria2 or its node; a pending one is re-sorted."""
@@ -316,13 +316,13 @@ class Witness:
 
     def _hold(self, command: Fail, row: Task, at: int) -> None:
         """Put the task's origins on hold, for the requested time or with exponential backoff."""
-        self._origins = {name: hold for name, hold in self._origins.items() if hold.until + HOUR_MS >= at}
+        self._holds = {name: hold for name, hold in self._holds.items() if hold.until + HOUR_MS >= at}
         for origin in servers(row.spec):
-            before = self._origins.get(origin, Origin(0, 0))
-            strikes = before.strikes + (before.until <= at)  # counted once per hold
-            wait = max(command.retry_after, retry.backoff(strikes, command.jitter, self._policy))
+            before = self._holds.get(origin, Hold(0, 0))
+            consecutive_failures = before.consecutive_failures + (before.until <= at)  # counted once per hold
+            wait = max(command.retry_after, retry.backoff(consecutive_failures, command.jitter, self._policy))
             until = max(before.until, at + min(wait, DAY_MS))
-            self._origins[origin] = Origin(until, strikes)
+            self._holds[origin] = Hold(until, consecutive_failures)
 
     @staticmethod
     def _is_no_change(command: TaskCommand, row: Task | None, at: int) -> bool:

@@ -74,7 +74,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     """The control port on loopback."""
     folder: str
     addresses: dict[str, str] = {}
-    found: bool = False
+    bootstrap: bool = False
     cluster_id: str = "c" * 16
     key: bytes = b"k" * 32
     compact_entries: int = 400
@@ -306,7 +306,7 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
         cluster_id=setup.cluster_id,
         key=setup.key,
         addresses=setup.addresses,
-        found=setup.found,
+        bootstrap=setup.bootstrap,
         folder=folder / "raft",
         compact_entries=setup.compact_entries,
         on_failure=lambda reason: None if ended.done() else ended.set_result(reason),

@@ -389,11 +389,11 @@ def _combined(table: ClusterState, older: ClusterState, of: str) -> ClusterState
 
 def _without_history(command: Command) -> Command:
     return (
-        msgspec.structs.replace(command, row=without_history(command.row))
+        msgspec.structs.replace(command, imported=without_history(command.imported))
         if isinstance(command, ImportTask)
         else command
     )
 
 
 def _name(command: Command) -> str:
-    return command.row.id if isinstance(command, ImportTask) else type(command).__name__
+    return command.imported.id if isinstance(command, ImportTask) else type(command).__name__

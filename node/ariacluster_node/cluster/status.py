@@ -210,7 +210,7 @@ class Overview:
     def _holds(self) -> list[str]:
         """Describe the origin servers that asked for fewer requests."""
         now = self._clock.now()
-        held = sorted((o.until, name) for name, o in self._replica.table.origins.items() if o.until > now)
+        held = sorted((o.until, name) for name, o in self._replica.table.holds.items() if o.until > now)
         messages = [
             message("waiting.throttled", server=name, time=format_wait((until - now) / 1000))
             for until, name in held[:MAX_LISTED_ORIGINS]

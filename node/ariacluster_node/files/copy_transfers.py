@@ -108,7 +108,7 @@ class FileSender:
 
 
 class FileReceiver:
-    """Fetches the files of the task `source` into `incoming`. `patient`: wait while all nodes that have them are offline.
+    """Fetches the files of the task `source` into `incoming`. `wait_for_source`: wait while all their nodes are offline.
 
     `total` and `completed` are its progress in bytes. `received` counts the bytes that it got over the network.
     """
@@ -121,7 +121,7 @@ class FileReceiver:
         incoming: IncomingFolder,
         *,
         throttles: tuple[Throttle, ...] = (),
-        patient: bool = True,
+        wait_for_source: bool = True,
     ) -> None:
         self.total = self.completed = self.received = 0
         self._replica = replica
@@ -129,7 +129,7 @@ class FileReceiver:
         self._source = source
         self._incoming = incoming
         self._throttles = throttles
-        self._patient = patient
+        self._wait_for_source = wait_for_source
         self._sender = ""
         """The node that answered last."""
 
@@ -231,7 +231,7 @@ class FileReceiver:
                 else:
                     self._sender = member.id
                     return answer
-            if not (may_recover and (self._patient or isinstance(error, NotReady))):
+            if not (may_recover and (self._wait_for_source or isinstance(error, NotReady))):
                 raise error
             await asyncio.sleep(delay)
             delay = min(2 * delay, MAX_RETRY_DELAY_S)
@@ -376,7 +376,9 @@ class CopyDownloader:
         throttles = (Throttle(lambda: limit), self._throttle)
         incoming = IncomingFolder(job.folder)
         # A job with links can get its file from the origin instead.
-        return FileReceiver(self._replica, self._peers, job.source, incoming, throttles=throttles, patient=not job.urls)
+        return FileReceiver(
+            self._replica, self._peers, job.source, incoming, throttles=throttles, wait_for_source=not job.urls
+        )
 
     def _active(self) -> list[_Copy]:
         return [copy for copy in self._copies.values() if copy.is_active]

@@ -46,7 +46,7 @@ Answer = tuple[Outcome, AriaClusterError | None]
 class PySyncObjConsensus:
     """One member with the id `me`. `listen`: its bound socket. `addresses`: last known addresses of the others, by id.
 
-    `found`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
+    `bootstrap`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
     the log makes it a voter. `compact_entries`: entries between snapshots. `on_failure` is called on the loop after a
     fatal error, and should end the process. `admission`: addresses that may connect. `peers`: those that may be dialed.
     """
@@ -60,7 +60,7 @@ class PySyncObjConsensus:
         cluster_id: str,
         key: bytes,
         addresses: Mapping[str, str],
-        found: bool,
+        bootstrap: bool,
         folder: Path,
         compact_entries: int = COMPACT_ENTRIES,
         timing: Timing | None = None,
@@ -75,7 +75,7 @@ class PySyncObjConsensus:
             # Only nodes with this cluster's key can connect.
             secret=HKDF(SHA256(), 32, salt=cluster_id.encode(), info=b"ariacluster raft 1").derive(key),
             addresses=dict(addresses),
-            found=found,
+            bootstrap=bootstrap,
             folder=folder,
             compact_entries=compact_entries,
             timing=timing or Timing(),

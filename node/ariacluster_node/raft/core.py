@@ -49,7 +49,7 @@ class _SyncObj(Requests):
         self,
         me: str,
         *,
-        found: Voters,
+        bootstrap: Voters,
         wal: Wal,
         snapshots: Snapshots,
         links: Links,
@@ -59,7 +59,7 @@ class _SyncObj(Requests):
         compact_entries: int = COMPACT_ENTRIES,
         keep_entries: int = 5_000,
     ) -> None:
-        """`found`: the initial voters of a new cluster; empty on other nodes, and ignored once the log has voters.
+        """`bootstrap`: the initial voters of a new cluster; empty on other nodes, and ignored once the log has voters.
 
         `random` returns a number in [0, 1). `keep_entries`: entries kept after a snapshot, for followers that lag.
         """
@@ -78,7 +78,7 @@ class _SyncObj(Requests):
                 keep_entries=keep_entries,
             )
         )
-        self._reopen(found)
+        self._reopen(bootstrap)
 
     def connected(self, peer: str) -> None:
         node = peer_of(peer)
@@ -152,7 +152,7 @@ class _SyncObj(Requests):
         for progress in self._progress.values():
             progress.stop_sending()
 
-    def _reopen(self, found: Voters) -> None:
+    def _reopen(self, bootstrap: Voters) -> None:
         """Load the state from disk. The last configuration in the log applies, committed or not (§4.1)."""
         meta = self._snapshots.latest
         if meta is not None:
@@ -169,8 +169,8 @@ class _SyncObj(Requests):
                     f"Entry {index} of this node's log has an invalid list of voters: {error}. It may be of a later "
                     "version of Aria Cluster: install that one."
                 ) from error
-        if found and not self._configurations.latest.voters and len(self.__raftLog) == 1:
-            self.__raftLog.add(MEMBERSHIP + configurations.encode(found), 2, 0)
+        if bootstrap and not self._configurations.latest.voters and len(self.__raftLog) == 1:
+            self.__raftLog.add(MEMBERSHIP + configurations.encode(bootstrap), 2, 0)
             self._note_configuration(self.__raftLog[-1][0], 2)
         self.__raftLog.sync()
         self.__raftElectionDeadline = now() + self.__generateRaftTimeout()

@@ -94,13 +94,13 @@ class LoopBridge:
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters of the Raft thread. `secret` is derived from the cluster's key. `found`: create a new cluster."""
+    """Parameters of the Raft thread. `secret` is derived from the cluster's key. `bootstrap`: create a new cluster."""
 
     me: str
     listen: socket.socket
     secret: bytes
     addresses: Mapping[str, str]
-    found: bool
+    bootstrap: bool
     folder: Path
     compact_entries: int
     timing: Timing = Timing()
@@ -244,7 +244,7 @@ class RaftThread:
             self.links.set_address(node, address)
         self.core = Core(
             config.me,
-            found=(config.me,) if config.found else (),
+            bootstrap=(config.me,) if config.bootstrap else (),
             wal=wal,
             snapshots=self.snapshots,
             links=self.links,

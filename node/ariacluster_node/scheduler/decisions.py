@@ -50,7 +50,7 @@ LINK_ESTIMATE_S = 30.0
 slot does not help if the link is saturated. Link utilization is only an estimate, so longer tasks always use a free
 slot."""
 
-STRIKES_TO_MOVE = 3
+FAILURES_TO_MOVE = 3
 """Consecutive failures to reach the server before a task leaves the node that has its partial data: a server that
 restarts is back sooner."""
 
@@ -76,8 +76,8 @@ def candidates(table: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate
         candidate(
             view,
             load=table.load_of(view.member.id),
-            coming=table.expected_bytes(view.member.id) - _received_bytes(table, view),
-            given=table.last_assignment_of(view.member.id),
+            unwritten=table.expected_bytes(view.member.id) - _received_bytes(table, view),
+            last_assignment=table.last_assignment_of(view.member.id),
             settings=table.settings,
             fastest=fastest,
             unsized=table.unsized_count(view.member.id),
@@ -190,12 +190,12 @@ class _Decision:
 
     def _unblock(self) -> Iterator[Command]:
         """Release tasks that nodes have not started and cannot start yet, so that others can use the slots."""
-        held = {origin for origin, hold in self._table.origins.items() if hold.until > self._now + LONG_HOLD_MS}
-        for c in self._nodes.values() if held or self._table.absences else ():
+        held = {origin for origin, hold in self._table.holds.items() if hold.until > self._now + LONG_HOLD_MS}
+        for c in self._nodes.values() if held or self._table.outages else ():
             for task in self._table.idle_at(c.id) if c.view.online else ():
                 with self._guard(task.id):
-                    absence = self._table.absence_of(c.id, origins_of(task.spec))
-                    if absence is not None and absence.until > self._now + LONG_HOLD_MS:
+                    outage = self._table.outage_of(c.id, origins_of(task.spec))
+                    if outage is not None and outage.until > self._now + LONG_HOLD_MS:
                         reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
                     elif origins := held.intersection(origins_of(task.spec)):
@@ -302,7 +302,7 @@ class _Decision:
                     continue
                 choice = self._choose(task, place.origins, self._nodes.values())
                 if choice is None:
-                    if self._table.absences.keys().isdisjoint(place.origins):
+                    if self._table.outages.keys().isdisjoint(place.origins):
                         # No node can take this task, so none can take others with the same requirements.
                         walk.skip_group(place.requirements)
                     else:
@@ -321,14 +321,14 @@ class _Decision:
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
         """Return the best node that can reach the task's servers; if none is known to, one that may test it."""
-        if not self._table.absences:
+        if not self._table.outages:
             return choose(task, nodes, self._strategy)
         access = {c: self._access(c, origins) for c in self._nodes}
         free = [c for c in nodes if access[c.id] is Access.FREE]
         probes = [c for c in nodes if access[c.id] is Access.PROBE]
         if task.data_node in access and access[task.data_node] is not Access.FREE:
-            absence = self._table.absence_of(task.data_node, origins)
-            if absence is not None and absence.strikes < STRIKES_TO_MOVE:
+            outage = self._table.outage_of(task.data_node, origins)
+            if outage is not None and outage.consecutive_failures < FAILURES_TO_MOVE:
                 free, probes = [], [c for c in probes if c.id == task.data_node]
         choice = choose(task, free, self._strategy)
         if choice is None and (choice := choose(task, probes, self._strategy)):
@@ -349,7 +349,7 @@ class _Decision:
 
     def _connections(self, task: Task, origins: Origins) -> int | None:
         """Return `allowed_connections`, or None while an origin is on hold."""
-        if any((hold := self._table.origins.get(origin)) and hold.until > self._now for origin in origins):
+        if any((hold := self._table.holds.get(origin)) and hold.until > self._now for origin in origins):
             return None
         return allowed_connections(
             task.spec, self._table.settings, lambda o: self._table.connections_to(o) + self._opened.get(o, 0)

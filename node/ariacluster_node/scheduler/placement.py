@@ -119,13 +119,13 @@ class Candidate(NamedTuple):
         node with that data always qualifies, and if its disk fills up, the task moves."""
         return requirements.home == self.id or requirements.room <= max(0, self.free)
 
-    def with_task(self, task: Task, given: int) -> "Candidate":
-        """Return the candidate with one more task; `given` is the number of this assignment."""
+    def with_task(self, task: Task, last_assignment: int) -> "Candidate":
+        """Return the candidate with one more task; `last_assignment` is the number of this assignment."""
         left = self.slots + MAX_PREFETCH_TASKS - self.load - 1
         return self._replace(
             load=self.load + 1,
             free=self.free - task.size,
-            last_assignment=given,
+            last_assignment=last_assignment,
             open_slots=max(0, self.open_slots - 1),
             remaining_bytes=self.remaining_bytes + estimated_size(task),
             open_bytes=max(0, self.open_bytes - task.size) if task.size and left > 0 else 0,
@@ -139,12 +139,19 @@ class Candidate(NamedTuple):
 
 
 def candidate(
-    view: NodeView, *, load: int, coming: int, given: int, settings: ClusterSettings, fastest: int = 0, unsized: int = 0
+    view: NodeView,
+    *,
+    load: int,
+    unwritten: int,
+    last_assignment: int,
+    settings: ClusterSettings,
+    fastest: int = 0,
+    unsized: int = 0,
 ) -> Candidate:
-    """Build a `Candidate`. `coming`: bytes that its tasks of known size will still write to its disk. `unsized`: number
-    of tasks of unknown size. `fastest`: peak speed of the fastest node (bytes/s)."""
+    """Build a `Candidate`. `unwritten`: bytes that its tasks of known size will still write to its disk.
+    `unsized`: number of tasks of unknown size. `fastest`: peak speed of the fastest node (bytes/s)."""
     report = view.report
-    free = report.disk_free - coming - settings.min_free if report else 0
+    free = report.disk_free - unwritten - settings.min_free if report else 0
     speed = UNKNOWN_SPEED_SHARE
     if report and report.peak_speed and fastest:
         speed = max(MIN_SPEED_SHARE, report.peak_speed / fastest)
@@ -155,9 +162,11 @@ def candidate(
     if report and not unavailable:
         open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
         if load < slots + MAX_PREFETCH_TASKS:
-            open_bytes = max(0, int(max(report.peak_speed, DEFAULT_SPEED) * PREFETCH_S) - coming)
-    remaining = max(0, coming) + unsized * DEFAULT_SIZE
-    return Candidate(view, load, free, given, speed, unavailable, open_slots, open_bytes, remaining, slots, rate)
+            open_bytes = max(0, int(max(report.peak_speed, DEFAULT_SPEED) * PREFETCH_S) - unwritten)
+    remaining = max(0, unwritten) + unsized * DEFAULT_SIZE
+    return Candidate(
+        view, load, free, last_assignment, speed, unavailable, open_slots, open_bytes, remaining, slots, rate
+    )
 
 
 def estimated_size(task: Task) -> int:
@@ -312,7 +321,7 @@ def origin_wait_reason(table: ClusterState, task: Task, now: int) -> str:
     if away := _unreachable_reason(table, task, now):
         return away
     for origin in origins_of(task.spec):
-        if (hold := table.origins.get(origin)) and hold.until > now:
+        if (hold := table.holds.get(origin)) and hold.until > now:
             return message("waiting.throttled", server=origin, time=format_wait((hold.until - now) / 1000))
         limit = table.settings.limit_of(origin)
         if limit and table.connections_to(origin) >= limit:
@@ -322,7 +331,7 @@ def origin_wait_reason(table: ClusterState, task: Task, now: int) -> str:
 
 def _unreachable_reason(table: ClusterState, task: Task, now: int) -> str:
     """Return a sentence if no node can reach the task's servers, with the time of the next attempt."""
-    if not table.absences:
+    if not table.outages:
         return ""
     origins, spec = origins_of(task.spec), task.spec
     matching = [
@@ -334,7 +343,7 @@ def _unreachable_reason(table: ClusterState, task: Task, now: int) -> str:
     ]
     if not matching or any(table.access_of(m.id, origins, now) is not Access.NONE for m in matching):
         return ""
-    next_try = min((a.until for o in origins for a in table.absences[o].values() if a.until > now), default=now)
+    next_try = min((a.until for o in origins for a in table.outages[o].values() if a.until > now), default=now)
     if any(table.probes(m.id, origins) for m in matching) or next_try <= now:
         return message("waiting.probe", servers=origins)
     return message("waiting.unreachable", servers=origins, time=format_wait((next_try - now) / 1000))

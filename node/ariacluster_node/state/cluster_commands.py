@@ -175,16 +175,16 @@ def _import_usage(state: ClusterState, command: ImportUsage, _at: int) -> Outcom
 
 
 def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
-    if command.row.id in state.removed_ids:
-        return Refusal("task_removed", message("refused.import_removed", id=command.row.id))
-    if not merge.has_valid_counters(command.row):
-        return Refusal("invalid_input", message("refused.counters", id=command.row.id))
-    state.latest_at = max(state.latest_at, command.row.updated_at)  # the other cluster had its own time
-    known = state.tasks.get(command.row.id)
+    if command.imported.id in state.removed_ids:
+        return Refusal("task_removed", message("refused.import_removed", id=command.imported.id))
+    if not merge.has_valid_counters(command.imported):
+        return Refusal("invalid_input", message("refused.counters", id=command.imported.id))
+    state.latest_at = max(state.latest_at, command.imported.updated_at)  # the other cluster had its own time
+    known = state.tasks.get(command.imported.id)
     if known is None:
-        state.put(msgspec.structs.replace(command.row, seq=state.next_seq))
+        state.put(msgspec.structs.replace(command.imported, seq=state.next_seq))
         state.next_seq += 1
-    elif (merged := msgspec.structs.replace(merge.resolve_conflict(known, command.row), seq=known.seq)) != known:
+    elif (merged := msgspec.structs.replace(merge.resolve_conflict(known, command.imported), seq=known.seq)) != known:
         state.put(merged)
     return None
 

@@ -16,7 +16,7 @@ from sortedcontainers import SortedDict
 from ariacluster.domain.duplicates import identities
 from ariacluster.domain.history import History, Kind, Note
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import Absence, Access, Origin, access, origins_of, wanted_connections
+from ariacluster.domain.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TRANSITIONS, Task, TaskSpec, TaskState, spec_size
 from ariacluster.domain.traffic_usage import DayUsage
@@ -43,7 +43,7 @@ INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 
 
 VALUES = (
-    "members", "settings", "origins", "absences", "next_seq", "latest_submit_at", "merged_clusters", "successor",
+    "members", "settings", "holds", "outages", "next_seq", "latest_submit_at", "merged_clusters", "successor",
     "term", "history", "usage", "notified", "latest_at", "members_changed"
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
@@ -74,9 +74,9 @@ class ClusterState:
         self.tasks: dict[str, Task] = {}
         self.members: dict[str, Member] = {}
         self.settings = ClusterSettings()
-        self.origins: dict[str, Origin] = {}
+        self.holds: dict[str, Hold] = {}
         """Origins on hold because they asked for fewer requests, by `host:port`."""
-        self.absences: dict[str, dict[str, Absence]] = {}
+        self.outages: dict[str, dict[str, Outage]] = {}
         """Origins that could not be reached, by `host:port` and node, the oldest failure first."""
         self.next_seq = 1
         self.latest_submit_at = 0
@@ -180,24 +180,24 @@ class ClusterState:
 
     def access_of(self, node: str, origins: tuple[str, ...], now: int) -> Access:
         """Return whether `node` may get a task of these origins, given which nodes can reach them."""
-        if not self.absences or not all(origin in self.absences for origin in origins):
+        if not self.outages or not all(origin in self.outages for origin in origins):
             return Access.FREE
         return max((self._access(node, origin, now) for origin in origins), default=Access.FREE)
 
     def _access(self, node: str, origin: str, now: int) -> Access:
-        return Access.NONE if self.probes(node, (origin,)) else access(self.absences[origin], node, now)
+        return Access.NONE if self.probes(node, (origin,)) else access(self.outages[origin], node, now)
 
     def probes(self, node: str, origins: tuple[str, ...]) -> bool:
         """Return whether a task of `node` is testing one of these origins now."""
-        own = (self.absences[origin].get(node) for origin in origins if origin in self.absences)
-        probes = (self.tasks.get(absence.probe) for absence in own if absence and absence.probe)
+        own = (self.outages[origin].get(node) for origin in origins if origin in self.outages)
+        probes = (self.tasks.get(outage.probe) for outage in own if outage and outage.probe)
         return any(task is not None and task.assigned_to == node for task in probes)
 
-    def absence_of(self, node: str, origins: tuple[str, ...]) -> Absence | None:
-        """Return the absence that ends first if `node` can reach none of these origins, else None."""
-        own = [self.absences.get(origin, {}).get(node) for origin in origins]
-        away = [absence for absence in own if absence is not None and absence.strikes]
-        return min(away, key=lambda absence: absence.until) if away and len(away) == len(own) else None
+    def outage_of(self, node: str, origins: tuple[str, ...]) -> Outage | None:
+        """Return the outage that ends first if `node` can reach none of these origins, else None."""
+        own = [self.outages.get(origin, {}).get(node) for origin in origins]
+        away = [outage for outage in own if outage is not None and outage.consecutive_failures]
+        return min(away, key=lambda outage: outage.until) if away and len(away) == len(own) else None
 
     def copies_of(self, task_id: str) -> list[Task]:
         """Return the tasks that copy the files of this task to other nodes."""

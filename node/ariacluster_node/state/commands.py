@@ -130,7 +130,7 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 class Fail(msgspec.Struct, frozen=True, tag="fail"):
     """The attempt failed. `jitter` in [0, 1) spreads the retries.
 
-    `retry_after`: the delay (ms) that the origin asked for, 0 if none. `fetched`: bytes downloaded so far. `hopeless`:
+    `retry_after`: the delay (ms) that the origin asked for, 0 if none. `fetched`: bytes downloaded so far. `permanent`:
     no retry can succeed, whatever the error code says, and the partial data is useless.
     """
 
@@ -142,7 +142,7 @@ class Fail(msgspec.Struct, frozen=True, tag="fail"):
     jitter: float
     retry_after: int = 0
     fetched: int = 0
-    hopeless: bool = False
+    permanent: bool = msgspec.field(default=False, name="hopeless")
     verdict: Verdict | None = None
 
 
@@ -366,7 +366,7 @@ class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
 class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
     """Import a task of another cluster with its history and its running attempt; see `state_merge`."""
 
-    row: Task
+    imported: Task = msgspec.field(name="row")
 
 
 class ImportRemovals(msgspec.Struct, frozen=True, tag="import_removals"):

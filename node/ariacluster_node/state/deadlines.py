@@ -32,12 +32,12 @@ def rewind(state: ClusterState, command: RewindDeadlines, at: int) -> Outcome:
         if task.updated_at > at and task.not_before > max(at, task.spec.not_before):
             due = max(rewound(task.not_before, task.updated_at), task.spec.not_before)
             state.put(msgspec.structs.replace(task, not_before=due, updated_at=at))
-    state.origins = {
-        origin: msgspec.structs.replace(hold, until=rewound(hold.until)) for origin, hold in state.origins.items()
+    state.holds = {
+        origin: msgspec.structs.replace(hold, until=rewound(hold.until)) for origin, hold in state.holds.items()
     }
-    state.absences = {
-        origin: {node: msgspec.structs.replace(one, until=rewound(one.until)) for node, one in absences.items()}
-        for origin, absences in state.absences.items()
+    state.outages = {
+        origin: {node: msgspec.structs.replace(one, until=rewound(one.until)) for node, one in outages.items()}
+        for origin, outages in state.outages.items()
     }
     for member in state.members.values():
         if member.drain_until is not None and member.drain_until > at:

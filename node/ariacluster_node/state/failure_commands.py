@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, Absence, Access, Origin, origins_of
+from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, origins_of
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import retry
@@ -40,18 +40,20 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent=command.silent_ms)
     else:
         since = retry.since(task, command.kind, at, command.fetched, settings)
-        strikes = []
+        consecutive_failures = []
         if command.kind is FailureKind.THROTTLED:
-            strikes = [_next_hold(state, origin, at).strikes for origin in origins_of(task.spec)]
+            consecutive_failures = [
+                _next_hold(state, origin, at).consecutive_failures for origin in origins_of(task.spec)
+            ]
         elif command.kind is FailureKind.UNREACHABLE:
-            absences = [_next_absence(state, origin, task, at) for origin in origins_of(task.spec)]
-            strikes = [absence.strikes for absence in absences]
-            since = min(since, max([task.created_at, *(absence.since for absence in absences)]))
-        origin_delays = [retry.backoff(count, command.jitter, settings) for count in strikes]
+            outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
+            consecutive_failures = [outage.consecutive_failures for outage in outages]
+            since = min(since, max([task.created_at, *(outage.since for outage in outages)]))
+        origin_delays = [retry.backoff(count, command.jitter, settings) for count in consecutive_failures]
         failure, cause = _failure(task, command, at, since), aria2_errors.cause(command.code, command.message)
         needs_link = command.kind is FailureKind.LINK  # keep the partial data for a new link
-        discard = command.hopeless or (cause.restart and not needs_link)
-        retryable = cause.retryable and not needs_link and not command.hopeless
+        discard = command.permanent or (cause.restart and not needs_link)
+        retryable = cause.retryable and not needs_link and not command.permanent
         is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
         retryable &= not (is_first_contact and aria2_errors.is_tls_mismatch(command.message))
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
@@ -120,51 +122,51 @@ def _limit_delay(ms: int) -> int:
     return max(0, min(ms, MAX_DELAY_MS))
 
 
-def _next_hold(state: ClusterState, origin: str, at: int) -> Origin:
+def _next_hold(state: ClusterState, origin: str, at: int) -> Hold:
     """Return the origin's hold with one more failure. Failures during one hold count once."""
-    known = state.origins.get(origin)
-    if known is None or known.until + FORGIVEN_AFTER_MS < at:
-        known = Origin(0, 0)
-    return Origin(known.until, known.strikes + (known.until <= at))
+    known = state.holds.get(origin)
+    if known is None or known.until + BACKOFF_RESET_MS < at:
+        known = Hold(0, 0)
+    return Hold(known.until, known.consecutive_failures + (known.until <= at))
 
 
 def _throttle_origins(state: ClusterState, delays: dict[str, int], at: int) -> None:
     """Put the origins on hold for all nodes."""
-    holds = {origin: hold for origin, hold in state.origins.items() if hold.until + FORGIVEN_AFTER_MS >= at}
+    holds = {origin: hold for origin, hold in state.holds.items() if hold.until + BACKOFF_RESET_MS >= at}
     for origin, delay in delays.items():
         hold = _next_hold(state, origin, at)
-        holds[origin] = Origin(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.strikes)
-    state.origins = holds
+        holds[origin] = Hold(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.consecutive_failures)
+    state.holds = holds
 
 
-def _next_absence(state: ClusterState, origin: str, task: Task, at: int) -> Absence:
+def _next_outage(state: ClusterState, origin: str, task: Task, at: int) -> Outage:
     """Like `_next_hold`, for an origin that the task's node cannot reach."""
-    known = state.absences.get(origin, {}).get(task.node or "")
-    if known is None or not known.strikes or known.until + FORGIVEN_AFTER_MS < at:
-        known = Absence(0, since=at)
-    return Absence(known.until, known.strikes + (known.until <= at), known.since)
+    known = state.outages.get(origin, {}).get(task.node or "")
+    if known is None or not known.consecutive_failures or known.until + BACKOFF_RESET_MS < at:
+        known = Outage(0, since=at)
+    return Outage(known.until, known.consecutive_failures + (known.until <= at), known.since)
 
 
 def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], at: int) -> None:
     """Record that the task's node cannot reach the origins, and when it may try again."""
-    unreachable = dict(state.absences)
+    unreachable = dict(state.outages)
     for oldest in list(islice(unreachable, 2)):  # one more than is added below
-        if all(absence.until + FORGIVEN_AFTER_MS < at for absence in unreachable[oldest].values()):
+        if all(outage.until + BACKOFF_RESET_MS < at for outage in unreachable[oldest].values()):
             del unreachable[oldest]
     for origin, delay in delays.items():
-        absence = _next_absence(state, origin, task, at)
-        delayed = msgspec.structs.replace(absence, until=max(absence.until, at + delay))
+        outage = _next_outage(state, origin, task, at)
+        delayed = msgspec.structs.replace(outage, until=max(outage.until, at + delay))
         unreachable[origin] = unreachable.pop(origin, {}) | {task.node or "": delayed}
-    state.absences = unreachable
+    state.outages = unreachable
 
 
 def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
     """If the task's origins were unreachable, record that this task tests whether `node` can reach them now."""
     origins = origins_of(task.spec)
     if state.access_of(node, origins, at) is not Access.FREE:
-        probed = {origin: state.absences[origin].get(node, Absence(at)) for origin in origins}
-        state.absences = state.absences | {
-            origin: state.absences[origin] | {node: msgspec.structs.replace(own, probe=task.id)}
+        probed = {origin: state.outages[origin].get(node, Outage(at)) for origin in origins}
+        state.outages = state.outages | {
+            origin: state.outages[origin] | {node: msgspec.structs.replace(own, probe=task.id)}
             for origin, own in probed.items()
         }
 
@@ -172,11 +174,12 @@ def send_probe(state: ClusterState, task: Task, node: str, at: int) -> None:
 def record_reachable(state: ClusterState, task: Task, at: int) -> None:
     """An origin has responded to the task's node. If it was unreachable, let the other nodes try again, too."""
     for origin in origins_of(task.spec):
-        absences = state.absences.get(origin, {})
-        if task.node in absences and absences[task.node].probe == task.id:
+        outages = state.outages.get(origin, {})
+        if task.node in outages and outages[task.node].probe == task.id:
             left = {
-                node: msgspec.structs.replace(absence, until=min(absence.until, at))
-                for node, absence in absences.items()
-            } | {task.node: Absence(at)}
-            others = {name: known for name, known in state.absences.items() if name != origin}
-            state.absences = others | ({origin: left} if any(absence.strikes for absence in left.values()) else {})
+                node: msgspec.structs.replace(outage, until=min(outage.until, at)) for node, outage in outages.items()
+            } | {task.node: Outage(at)}
+            others = {name: known for name, known in state.outages.items() if name != origin}
+            state.outages = others | (
+                {origin: left} if any(outage.consecutive_failures for outage in left.values()) else {}
+            )

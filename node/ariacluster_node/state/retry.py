@@ -6,7 +6,7 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 import re
 from typing import NamedTuple
 
-from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, origins_of
+from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, origins_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.messages import message
@@ -221,7 +221,7 @@ def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: Cluste
     # After a long break, for example while the task was paused, the time starts again.
     return (
         last.since
-        if at <= max(task.not_before, last.at) + 2 * _to_ms(settings.max_retry_delay) + FORGIVEN_AFTER_MS
+        if at <= max(task.not_before, last.at) + 2 * _to_ms(settings.max_retry_delay) + BACKOFF_RESET_MS
         else at
     )
 
@@ -275,7 +275,7 @@ def next_attempt(
     if failure.kind is FailureKind.LOST:
         return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent)))
     if (failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec)) or _advanced(task, failure):
-        similar_failures = 1  # the delay of an unreachable server grows for all its tasks together, see `Absence`
+        similar_failures = 1  # the delay of an unreachable server grows for all its tasks together, see `Outage`
     return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, backoff(similar_failures, jitter, settings)))
 
 

@@ -14,7 +14,7 @@ import msgspec
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.history import Entry
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import Absence, Origin
+from ariacluster.domain.origin_servers import Hold, Outage
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster.domain.traffic_usage import DayUsage
@@ -44,13 +44,13 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     merged_clusters: dict[str, bool]
     command_version: int
     settings: ClusterSettings
-    origins: dict[str, Origin]
+    holds: dict[str, Hold] = msgspec.field(name="origins")
     latest_submit_at: int
     term: int
     events: int
     last_event: int
     successor: Membership | None = None
-    absences: dict[str, dict[str, Absence]] = {}
+    outages: dict[str, dict[str, Outage]] = msgspec.field(default_factory=dict, name="absences")
     notified: dict[str, int] = {}
     days: int = 0
     latest_at: int = 0
@@ -90,13 +90,13 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     merged_clusters: dict[str, bool]
     command_version: int
     settings: ClusterSettings
-    origins: dict[str, Origin]
+    holds: dict[str, Hold]
     latest_submit_at: int
     term: int
     events: tuple[Entry, ...]
     last_event: int
     successor: Membership | None
-    absences: dict[str, dict[str, Absence]]
+    outages: dict[str, dict[str, Outage]]
     notified: dict[str, int]
     usage: dict[str, DayUsage]
     latest_at: int
@@ -128,13 +128,13 @@ def take(table: ClusterState) -> Snapshot:
         merged_clusters=table.merged_clusters.copy(),
         command_version=table.command_version,
         settings=table.settings,
-        origins=table.origins.copy(),
+        holds=table.holds.copy(),
         latest_submit_at=table.latest_submit_at,
         term=table.term,
         events=tuple(table.history.entries),
         last_event=table.history.seq,
         successor=table.successor,
-        absences=table.absences.copy(),
+        outages=table.outages.copy(),
         notified=table.notified,
         usage=table.usage,
         latest_at=table.latest_at,
@@ -153,13 +153,13 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         merged_clusters=snapshot.merged_clusters,
         command_version=snapshot.command_version,
         settings=snapshot.settings,
-        origins=snapshot.origins,
+        holds=snapshot.holds,
         latest_submit_at=snapshot.latest_submit_at,
         term=snapshot.term,
         events=len(snapshot.events),
         last_event=snapshot.last_event,
         successor=snapshot.successor,
-        absences=snapshot.absences,
+        outages=snapshot.outages,
         notified=snapshot.notified,
         days=len(snapshot.usage),
         latest_at=snapshot.latest_at,
@@ -191,13 +191,13 @@ def restore(written: Iterable[Part]) -> ClusterState:
     table.merged_clusters = dict(head.merged_clusters)
     table.command_version = head.command_version
     table.settings = head.settings
-    table.origins = dict(head.origins)
+    table.holds = dict(head.holds)
     table.latest_submit_at = head.latest_submit_at
     table.latest_at = head.latest_at
     table.term = head.term
     table.history.seq = head.last_event
     table.successor = head.successor
-    table.absences = dict(head.absences)
+    table.outages = dict(head.outages)
     table.notified = head.notified
     table.next_seq = head.next_seq
     for part in remaining:

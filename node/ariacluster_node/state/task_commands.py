@@ -198,9 +198,9 @@ def _complete(state: ClusterState, command: Complete, at: int) -> Outcome:
     if task.attempt != command.attempt or task.node is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     reason = task.reason if task.assigned_to else ""
-    over = [o for o in origins_of(task.spec) if o in state.origins and state.origins[o].until <= at]
+    over = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
     if over:
-        state.origins = {origin: hold for origin, hold in state.origins.items() if origin not in over}
+        state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in over}
     failure_commands.record_reachable(state, task, at)
     return state.move(
         task,
@@ -261,7 +261,7 @@ def _resume(state: ClusterState, command: Resume, at: int) -> Outcome:
     if isinstance(task, Refusal):
         return task
     due = _not_before(task.spec.not_before, at)
-    return state.move(task, "resume", at, not_before=due) or _forget_absences(state, task)
+    return state.move(task, "resume", at, not_before=due) or _forget_outages(state, task)
 
 
 def _retry(state: ClusterState, command: Retry, at: int) -> Outcome:
@@ -270,13 +270,13 @@ def _retry(state: ClusterState, command: Retry, at: int) -> Outcome:
         return task
     if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
         return state.move(without_files(state, task), "redownload", at, **_reset_attempts())
-    return state.move(task, "retry", at, **_reset_attempts()) or _forget_absences(state, task)
+    return state.move(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
 
 
-def _forget_absences(state: ClusterState, task: Task) -> Outcome:
+def _forget_outages(state: ClusterState, task: Task) -> Outcome:
     """A user wants the task now: forget that its origins were unreachable."""
-    if not state.absences.keys().isdisjoint(origins := origins_of(task.spec)):
-        state.absences = {origin: known for origin, known in state.absences.items() if origin not in origins}
+    if not state.outages.keys().isdisjoint(origins := origins_of(task.spec)):
+        state.outages = {origin: known for origin, known in state.outages.items() if origin not in origins}
     return None
 
 

@@ -133,12 +133,12 @@ def attempt_failed(
     at_fault: bool = False,
     retry_after: int = 0,
     fetched: int = 0,
-    hopeless: bool = False,
+    permanent: bool = False,
 ) -> Fail:
     """Build the `Fail` command for an attempt.
 
     `kind` overrides the cause derived from `code`; `at_fault` blames this node whatever the code. `retry_after` in ms,
-    `fetched` in bytes. `hopeless`: see `Fail`.
+    `fetched` in bytes. `permanent`: see `Fail`.
     """
     kind = FailureKind.NODE if at_fault or code == IO_ERROR else kind or retry.cause(code, reason).kind
     jitter = secrets.randbelow(1000) / 1000
@@ -151,5 +151,5 @@ def attempt_failed(
         jitter,
         retry_after,
         fetched,
-        hopeless,
+        permanent,
     )

@@ -49,7 +49,7 @@ def got_web_page(task: Task, *, fetched: int = 0) -> Fail:
 def filled_disk(task: Task, fetched: int) -> Fail:
     """Build the failure of a download of unknown size that filled the disk."""
     reason = message("failure.filled_disk", size=format_size(fetched))
-    return attempt_failed(task, DISK_FULL, reason, hopeless=True)
+    return attempt_failed(task, DISK_FULL, reason, permanent=True)
 
 
 def download_failed(task: Task, download: Download, *, away: bool | None = None) -> Fail:

@@ -359,7 +359,7 @@ class Worker:
             self._replica.table.tasks,
             self._handoffs.states(),
             held=held,
-            probes={a.probe for absences in self._replica.table.absences.values() for a in absences.values()},
+            probes={a.probe for outages in self._replica.table.outages.values() for a in outages.values()},
             deletions=(task_id for task_id in deletions if not self._errors.is_paused(task_id, DeleteFiles.__name__)),
             full=not self._health.writable or bool(self._cap_problem),
             seed=not self._cap_problem,

@@ -169,7 +169,12 @@ class Cluster:
         folder = str(node.folder / "data")
         if self.system.module == OURS.module:
             compact = self._compact_entries if first else 10**9
-            more: dict[str, Any] = {"found": first, "compact_entries": compact, "watched": watched, "port": node.port}
+            more: dict[str, Any] = {
+                "bootstrap": first,
+                "compact_entries": compact,
+                "watched": watched,
+                "port": node.port,
+            }
         else:
             more = {"me": node.address if node.name in self.voters else None}
         await node.ask("open", name=node.name, addresses=addresses, folder=folder, **self.system.options, **more)

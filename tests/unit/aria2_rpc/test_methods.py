@@ -254,7 +254,7 @@ async def test_lists_follow_the_life_of_a_download(site: FakeSite, rpc: RpcClien
     ]  # fmt: skip
     await site.commit(Assign(A, 1, "m" * 8, ""), Start(A, 1, 100), Assign(B, 1, "m" * 8, ""), Start(B, 1))
     assert (await rpc.gids("tellActive"), await rpc.gids("tellWaiting", 0, 9)) == ("ab", "c")
-    await site.commit(Fail(B, 1, FailureKind.CONTENT, 3, "failure.not_found", 0.5, hopeless=True))
+    await site.commit(Fail(B, 1, FailureKind.CONTENT, 3, "failure.not_found", 0.5, permanent=True))
     site.clock.advance(1)
     await site.commit(Complete(A, 1, Result(total_bytes=100, file_count=1, files=(FileEntry("a", 100),))))
     stopped = await rpc.call("tellStopped", 0, 9)

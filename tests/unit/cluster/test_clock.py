@@ -78,7 +78,7 @@ async def test_wrong_clock_of_one_node_delays_nobody() -> None:
     assert await wrong.replica.propose([busy]) == [None]
     await site.settled()
     table = right[0].replica.table
-    due = [table.tasks["t"].not_before, *(hold.until for hold in table.origins.values())]
+    due = [table.tasks["t"].not_before, *(hold.until for hold in table.holds.values())]
     assert all(0 < deadline - site.clock.now() < 60_000 for deadline in due)
     for node in site.nodes.values():
         assert 'cluster.clock_ahead {"node":"w","time":"60 min"}' in node.overview.status().problem_codes
@@ -124,6 +124,6 @@ async def test_deadlines_from_the_future_are_corrected(retry_after: int) -> None
     rewind = deadlines.check(table, now)
     assert rewind is not None
     await site.commit(rewind)
-    assert {table.tasks["t"].not_before, *(hold.until for hold in table.origins.values())} == {now + retry_after}
+    assert {table.tasks["t"].not_before, *(hold.until for hold in table.holds.values())} == {now + retry_after}
     assert (table.tasks["s"].not_before, table.members[me].drain_until) == (scheduled.not_before, now + 9)
     assert deadlines.check(table, now) is None

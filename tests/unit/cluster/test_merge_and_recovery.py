@@ -818,8 +818,8 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
 async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> None:
     """A task's spec can fill a log entry, and the full task is even larger."""
     spec = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 200)}",))
-    hopeless = Fail(U, 1, FailureKind.LINK, 3, "It is gone. " * 30, 0.5)
-    old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), hopeless, Submit(V, SPEC))
+    permanent = Fail(U, 1, FailureKind.LINK, 3, "It is gone. " * 30, 0.5)
+    old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), permanent, Submit(V, SPEC))
     [outcome] = await arriving.replica.propose([Submit("4" * 16, spec)])
     assert not isinstance(outcome, Refusal), "such a task may be there"
     await arriving.node_state.save_pending_import(packed(ALONE, GROWN, *old))

@@ -84,11 +84,11 @@ async def test_transfer_uses_another_copy(site: FakeSite, tmp_path: Path, fault:
 
 async def test_only_patient_transfer_waits_for_offline_node(site: FakeSite, tmp_path: Path) -> None:
     site.peers.unreachable.add("n:8000")
-    patient = asyncio.create_task(receiver_at(site, tmp_path).run())
+    waiting = asyncio.create_task(receiver_at(site, tmp_path).run())
     with pytest.raises(Unavailable):
-        await receiver_at(site, tmp_path, patient=False).run()
+        await receiver_at(site, tmp_path, wait_for_source=False).run()
     site.peers.unreachable.clear()
-    await patient
+    await waiting
 
 
 async def test_checksum_reveals_damage_on_senders_disk(site: FakeSite, tmp_path: Path) -> None:

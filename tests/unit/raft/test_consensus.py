@@ -24,7 +24,7 @@ async def test_node_exits_if_only_it_cannot_apply_an_entry(error: Exception, end
     reasons: list[str] = []
     with socket.socket() as listen:
         consensus = PySyncObjConsensus(
-            Machine(), me="a", listen=listen, cluster_id="c", key=b"k", addresses={}, found=True, folder=tmp_path,
+            Machine(), me="a", listen=listen, cluster_id="c", key=b"k", addresses={}, bootstrap=True, folder=tmp_path,
             on_failure=reasons.append,
         )  # fmt: skip
         consensus._inbox = LoopBridge(asyncio.get_running_loop())

@@ -46,10 +46,10 @@ def x(index: int, term: int, text: str = "x") -> Entry:
 class Stage:
     """Node `b` of `a`, `b` and `c`, with everything that it sends. Implements `PeerConnections` and `Host`."""
 
-    def __init__(self, *, me: str = "b", found: tuple[str, ...] = VOTERS, compact_entries: int = 1000) -> None:
+    def __init__(self, *, me: str = "b", bootstrap: tuple[str, ...] = VOTERS, compact_entries: int = 1000) -> None:
         self.time = 1000.0
         pysyncobj_patch.install(lambda: self.time)
-        self.me, self.found, self.compact_entries = me, found, compact_entries
+        self.me, self.bootstrap, self.compact_entries = me, bootstrap, compact_entries
         self.disk = PowerDisk(random.Random(1))
         self.sent: list[tuple[str, Message]] = []
         self.reachable = set("abcd") - {me}
@@ -69,7 +69,7 @@ class Stage:
         self.wal = Wal(self.disk, base=(latest.index, latest.term) if latest else None, entropy=rng.randbytes)
         self.core = Core(
             self.me,
-            found=self.found,
+            bootstrap=self.bootstrap,
             wal=self.wal,
             snapshots=self.snapshots,
             links=self,
@@ -429,7 +429,7 @@ def test_partitioned_node_does_not_raise_its_term(b: Stage) -> None:
 
 
 def test_votes_count_once_and_only_from_voters(b: Stage) -> None:
-    b.found = ("a", "b", "c", "d", "e")
+    b.bootstrap = ("a", "b", "c", "d", "e")
     b.disk = PowerDisk(random.Random(3))
     b.open()
     b.pass_time(0.5)
@@ -453,7 +453,7 @@ def test_vote_of_another_term_does_not_count(b: Stage) -> None:
 
 
 def test_learner_never_asks_for_votes() -> None:
-    learner = Stage(me="d", found=())
+    learner = Stage(me="d", bootstrap=())
     learner.append(1, 0, (MEMBERSHIP + b"\x93\xa1a\xa1b\xa1c", 2, 0), commit=2)
     assert learner.status.voters == VOTERS
     learner.pass_time(2 * Timing().learner_slowdown * Timing().heartbeat_s)
@@ -602,7 +602,7 @@ def test_uncommitted_voter_change_survives_a_restart(b: Stage) -> None:
 
 def removed(*, others: str) -> Stage:
     """`b` has the entry that removes it, from a leader that is gone, and asks `others` for votes."""
-    b = Stage(found=tuple(sorted({"b", *others, "x"})))
+    b = Stage(bootstrap=tuple(sorted({"b", *others, "x"})))
     b.reachable = {*others, "x"}
     for other in others:
         b.core.connected(other)

@@ -185,7 +185,7 @@ def core_in(folder: Path, outside: Outside) -> Core:
     disk = Disk(folder)
     return Core(
         "a",
-        found=("a",),
+        bootstrap=("a",),
         wal=Wal(disk, base=None, entropy=os.urandom),
         snapshots=Snapshots(disk),
         links=outside,

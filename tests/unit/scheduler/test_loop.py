@@ -73,7 +73,7 @@ async def test_only_leader_assigns_and_never_twice(site: FakeSite) -> None:
 
 
 @pytest.fixture
-async def patient(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeSite]:
+async def unpolled(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeSite]:
     """A single node whose scheduler sleeps for a long time unless it is woken."""
     monkeypatch.setattr(leader_module, "SCHEDULE_INTERVAL", 60.0)
     monkeypatch.setattr(leader_module, "IDLE_INTERVAL_S", 60.0)
@@ -84,14 +84,14 @@ async def patient(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeSite]:
         yield site
 
 
-async def test_submission_wakes_scheduler(patient: FakeSite) -> None:
-    await patient.commit(Submit(A, SPEC))
-    await until(lambda: patient.nodes["a"].row(A)() == "queued")
+async def test_submission_wakes_scheduler(unpolled: FakeSite) -> None:
+    await unpolled.commit(Submit(A, SPEC))
+    await until(lambda: unpolled.nodes["a"].row(A)() == "queued")
 
 
-async def test_delayed_task_is_assigned_on_time(patient: FakeSite) -> None:
-    node, clock = patient.nodes["a"], patient.clock
-    await patient.commit(Submit(A, msgspec.structs.replace(SPEC, not_before=clock.now() + 50)))
+async def test_delayed_task_is_assigned_on_time(unpolled: FakeSite) -> None:
+    node, clock = unpolled.nodes["a"], unpolled.clock
+    await unpolled.commit(Submit(A, msgspec.structs.replace(SPEC, not_before=clock.now() + 50)))
     await ticks(node, 2)
     assert node.row(A)() == "pending", "its time has not come, whatever the event loop says"
     clock.advance(0.05)

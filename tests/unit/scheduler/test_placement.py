@@ -37,9 +37,9 @@ def node(
     speed: int = 0,
     fastest: int = 0,
     completion_rate: float = 0.0,
-    coming: int = 0,
+    unwritten: int = 0,
     unsized: int | None = None,
-    given: int = 0,
+    last_assignment: int = 0,
     drain_until: int | None = None,
     witness: bool = False,
     evacuate: bool = False,
@@ -63,7 +63,12 @@ def node(
     view = NodeView(
         member=member, report=report if received else None, silent_for=0.1 if received else None, online=online
     )
-    known = {"load": load, "coming": coming, "given": given, "unsized": load if unsized is None else unsized}
+    known = {
+        "load": load,
+        "unwritten": unwritten,
+        "last_assignment": last_assignment,
+        "unsized": load if unsized is None else unsized,
+    }
     return candidate(view, settings=policy, fastest=fastest or speed, **known)
 
 
@@ -110,11 +115,16 @@ GB = 10**9
         ("no nodes", task(), [], None),
         ("the least loaded", task(), [node("a", 1), node("b", 0)], "b"),
         ("the least loaded by share", task(), [node("a", 1, slots=2), node("b", 2, slots=8)], "b"),
-        ("the one with fewer bytes to go", task(size=GB), [node("a", 1, unsized=0, coming=9 * GB), node("b", 1)], "b"),
+        (
+            "the one with fewer bytes to go",
+            task(size=GB),
+            [node("a", 1, unsized=0, unwritten=9 * GB), node("b", 1)],
+            "b",
+        ),
         (
             "however few they are",
             task(size=GB),
-            [node("a", 0, coming=GB), node("b", 1, unsized=0, coming=GB // 2)],
+            [node("a", 0, unwritten=GB), node("b", 1, unsized=0, unwritten=GB // 2)],
             "b",
         ),
         ("by id where all is equal", task(), [node("b"), node("a")], "a"),
@@ -157,7 +167,7 @@ GB = 10**9
         ("too large", task(size=99 * GB), [node("a"), node("b", 1, disk_free=10**12)], "b"),
         ("too large for all", task(size=100 * GB), [node("a"), node("b")], None),
         ("it fits", task(size=95 * GB), [node("a")], "a"),
-        ("promised to others", task(size=95 * GB), [node("a", coming=10 * GB), node("b", 1)], "b"),
+        ("promised to others", task(size=95 * GB), [node("a", unwritten=10 * GB), node("b", 1)], "b"),
         ("more is to stay free", task(), [node("a", policy=ClusterSettings(min_free=10**12)), node("b", 1)], "b"),
         ("large, and begun there", task(size=10**12, data_node="a"), [node("a"), node("b", disk_free=10**13)], "a"),
         ("as many as its pace allows", task(), [node("a", 2 + PREFETCH_TASKS + 9, completion_rate=5)], "a"),
@@ -178,9 +188,11 @@ def test_choose(what: str, wanted: Task, crew: list[Candidate], chosen: str | No
 
 
 def test_round_robin() -> None:
-    crew = [node("a", 1, given=7), node("b", given=8), node("c", 2, given=0)]
+    crew = [node("a", 1, last_assignment=7), node("b", last_assignment=8), node("c", 2, last_assignment=0)]
     assert picks(task(), crew, Strategy.ROUND_ROBIN) == "a", "given one longest ago, of those that have a slot free"
-    assert picks(task(), [node("a", 2, given=2), node("b", 3, given=1)], Strategy.ROUND_ROBIN) == "b"
+    assert (
+        picks(task(), [node("a", 2, last_assignment=2), node("b", 3, last_assignment=1)], Strategy.ROUND_ROBIN) == "b"
+    )
     assert crew[0].with_task(task(), 9).last_assignment == 9
 
 
@@ -200,7 +212,7 @@ def test_random_strategy_prefers_a_free_slot() -> None:
 
 @pytest.mark.parametrize("strategy", Strategy)
 def test_tags_come_first_in_every_strategy(strategy: Strategy) -> None:
-    crew = [node("a"), node("b", 3, tags=GPU, given=99)]
+    crew = [node("a"), node("b", 3, tags=GPU, last_assignment=99)]
     assert picks(task(prefer=GPU), crew, strategy) == "b"
     assert picks(task(tags=GPU), crew, strategy) == "b"
     assert picks(task(tags={"gpu": "no"}), crew, strategy) is None
@@ -220,7 +232,7 @@ def picks(wanted: Task, crew: list[Candidate], strategy: Strategy) -> str | None
 
 
 def test_earlier_assignments_are_counted() -> None:
-    one = node("a", 1, given=3)
+    one = node("a", 1, last_assignment=3)
     more = one.with_task(task(size=40 * GB), 4)
     assert (more.load, more.free, more.last_assignment) == (2, one.free - 40 * GB, 4)
     assert more.has_space_for(task(size=55 * GB))
@@ -228,7 +240,7 @@ def test_earlier_assignments_are_counted() -> None:
 
 
 def test_fully_reserved_disk_only_takes_tasks_of_unknown_size() -> None:
-    over = node("a", coming=200 * GB)
+    over = node("a", unwritten=200 * GB)
     assert over.free < 0
     assert over.has_space_for(task())
     assert not over.has_space_for(task(size=1))
@@ -285,7 +297,7 @@ def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> Non
         (task(not_before=NOW + 90_000, begin=NOW + 50_000, last="a"), [node("a")], "Next attempt in 90 s."),
         (
             task(size=2 * 10**11),
-            [node("a"), node("b", coming=40 * GB), node("c", online=False), node("d", coming=10**12)],
+            [node("a"), node("b", unwritten=40 * GB), node("c", online=False), node("d", unwritten=10**12)],
             "No node has 200 GB of free disk space: name-a has 99.0 GB available; name-b has 59.0 GB available;"
             " name-d has 0 B available.",
         ),

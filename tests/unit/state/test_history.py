@@ -88,8 +88,8 @@ def test_task_lifecycle_is_recorded() -> None:
     assert known(Cancel("t"), Retry("t"), Pause("gone")) == ["other.iso was canceled.", "other.iso will be retried."]
     done = (Assign("t", 4, "b", "bob"), Complete("t", 4, Result(total_bytes=1, file_count=1)), Remove("t"))
     assert known(*done)[1:] == ["bob downloaded other.iso.", "other.iso was removed."]
-    hopeless = (Submit("u", SPEC), Assign("u", 1, "a", "ann"), Fail("u", 1, FailureKind.LINK, 3, "Gone.", 0.5))
-    assert known(*hopeless)[2:] == ["file.iso failed: Gone."]
+    permanent = (Submit("u", SPEC), Assign("u", 1, "a", "ann"), Fail("u", 1, FailureKind.LINK, 3, "Gone.", 0.5))
+    assert known(*permanent)[2:] == ["file.iso failed: Gone."]
 
 
 def test_membership_changes_are_recorded() -> None:

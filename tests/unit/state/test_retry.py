@@ -166,7 +166,7 @@ def lost(node: str) -> Failure:
     return Failure(attempt=1, node=node, at=10_000, kind=LOST, message=message, ran=7_000)
 
 
-HOPELESS = GiveUp("It broke.")
+PERMANENT = GiveUp("It broke.")
 
 
 @pytest.mark.parametrize(
@@ -174,9 +174,9 @@ HOPELESS = GiveUp("It broke.")
     [
         (task(), failure(), True, RetryAt(12_000)),
         (task(failure()), failure(), True, RetryAt(14_000)),
-        (task(), failure(), False, HOPELESS),
-        (task(), failure(LINK), False, HOPELESS),
-        (task(max_attempts=1), failure(), True, HOPELESS),
+        (task(), failure(), False, PERMANENT),
+        (task(), failure(LINK), False, PERMANENT),
+        (task(max_attempts=1), failure(), True, PERMANENT),
         (task(*4 * [failure()]), failure(), True, GiveUp(message("failure.times", n=5, error="It broke."))),
         (task(failure(NODE, "a"), failure(NODE, "b")), failure(NODE, "b"), True, RetryAt(18_000)),
         (

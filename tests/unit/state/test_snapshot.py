@@ -5,7 +5,7 @@ import pytest
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.origin_servers import Origin
+from ariacluster.domain.origin_servers import Hold
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
 from ariacluster_node.state import cluster_state
@@ -129,7 +129,7 @@ def test_scheduler_state_is_restored() -> None:
     assert set(applied.outcomes) == {None}
     back = decode_snapshot(chunks(table))
     assert (back.settings, back.latest_submit_at) == (policy, 1_000)
-    assert back.origins == table.origins == {"one:80": Origin(61_000, 1)}
+    assert back.holds == table.holds == {"one:80": Hold(61_000, 1)}
     assert (back.members["a"].drain_until, back.members["a"].limits) == (99, limits)
     row = back.tasks["u"]
     assert (row.size, row.validator, row.data_node, row.connections, row.queue_position) == (
@@ -154,8 +154,8 @@ def test_restored_states_are_independent() -> None:
     written = list(parts(take(table)))
     one, other = restore(written), restore(written)
     apply(one, Proposal(id="8", at=8, node="a", commands=(Assign("u", 1, "a", "why"), throttled)))
-    assert one.origins
-    assert other.origins == {}
+    assert one.holds
+    assert other.holds == {}
     assert list(parts(take(other))) == written
 
 
@@ -183,7 +183,7 @@ def test_snapshot_is_unaffected_by_later_changes() -> None:
     before = list(encode_snapshot(taken))
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
     apply(table, Proposal(id="9", at=9, node="a", commands=(Assign("u", 1, "a", ""), throttled, Remove("t"))))
-    assert table.origins
+    assert table.holds
     assert list(encode_snapshot(taken)) == before
     assert chunks(table) != before
 

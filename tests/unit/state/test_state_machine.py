@@ -92,7 +92,7 @@ class Played:
 
 
 FAIL = Fail("t", 1, FailureKind.ORIGIN, 2, "Timeout.", 0.5)
-HOPELESS = Fail("t", 1, FailureKind.LINK, 3, "Gone.", 0.5)
+PERMANENT = Fail("t", 1, FailureKind.LINK, 3, "Gone.", 0.5)
 GIVEN = Assign("t", 1, "a", "because")
 
 WAYS: dict[TaskState, tuple[Command, ...]] = {
@@ -101,7 +101,7 @@ WAYS: dict[TaskState, tuple[Command, ...]] = {
     TaskState.DOWNLOADING: (GIVEN, Start("t", 1)),
     TaskState.PAUSED: (GIVEN, Start("t", 1), Pause("t")),
     TaskState.COMPLETED: (GIVEN, Complete("t", 1, RESULT)),
-    TaskState.FAILED: (GIVEN, HOPELESS),
+    TaskState.FAILED: (GIVEN, PERMANENT),
     TaskState.CANCELED: (GIVEN, Cancel("t")),
 }
 P, Q, D = TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING
@@ -122,7 +122,7 @@ STALE = "stale_attempt"
         (Start("t", 1), D, {Q, D}, STALE),
         (Complete("t", 1, RESULT), TaskState.COMPLETED, {Q, D, TaskState.PAUSED, TaskState.FAILED}, STALE),
         (FAIL, P, {Q, D}, STALE),
-        (HOPELESS, TaskState.FAILED, {Q, D}, STALE),
+        (PERMANENT, TaskState.FAILED, {Q, D}, STALE),
         (Release("t", 1, "Gone."), P, {Q, D}, STALE),
         (Release("t", 1, "Held.", only_if_idle=True), P, {Q}, ILLEGAL),
         (Withdraw("t", 1, "No tag."), P, {Q, D}, STALE),
@@ -399,7 +399,7 @@ def test_state_with_a_successor_is_closed(command: Command) -> None:
     assert (applied.changes, applied.members_changed) == ((), False)
     assert (played.table.tasks, played.table.members, played.table.next_seq) == (rows, members, order)
     assert (played.table.removed_ids, played.table.merged_clusters, played.table.successor) == ({}, {}, INTO)
-    assert (played.table.settings, played.table.origins) == (ClusterSettings(), {})
+    assert (played.table.settings, played.table.holds) == (ClusterSettings(), {})
 
 
 def test_commands_before_the_closing_one_still_apply() -> None:

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import FORGIVEN_AFTER_MS, Origin, hash_links
+from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, Hold, hash_links
 from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import task_commands
@@ -339,30 +339,30 @@ def throttled(attempt: int, retry_after: int = 0, task: str = "t") -> Fail:
 def test_throttling_origin_is_put_on_hold_for_all_tasks() -> None:
     life = Life(given(1, "a"))
     assert life.commit(throttled(1), at=10_000) is None
-    assert life.table.origins == dict.fromkeys(BOTH, Origin(12_000, 1))
+    assert life.table.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
     assert (life.row.state, life.row.failed_attempts, life.row.not_before) == (P, 0, 12_000)
 
 
 def test_other_failures_cause_no_hold() -> None:
     life = Life(given(1, "a"), failed(1), given(2, "a"), failed(2, 7, FailureKind.NODE), given(3, "b"))
     assert life.commit(Release("t", 3, "Lost.")) is None
-    assert life.table.origins == {}
+    assert life.table.holds == {}
 
 
 def test_hold_follows_retry_after_and_uses_no_attempt() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 90_000), at=10_000)
-    assert life.table.origins == dict.fromkeys(BOTH, Origin(100_000, 1))
+    assert life.table.holds == dict.fromkeys(BOTH, Hold(100_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 100_000)
 
 
 def test_short_retry_after_gets_the_default_hold() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 1), at=10_000)
-    assert life.table.origins == dict.fromkeys(BOTH, Origin(12_000, 1))
+    assert life.table.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 12_000)
     life.commit(given(2, "a"), throttled(2, 1), at=12_000)
-    assert life.table.origins["one:80"] == Origin(16_000, 2), "and longer each time"
+    assert life.table.holds["one:80"] == Hold(16_000, 2), "and longer each time"
     assert life.row.not_before == 16_000
 
 
@@ -370,7 +370,7 @@ def test_hold_lasts_at_most_a_day() -> None:
     assert MAX_HOLD_MS == 24 * HOUR
     life = Life(given(1, "a"))
     life.commit(throttled(1, 10**15), at=10_000)
-    assert life.table.origins == dict.fromkeys(BOTH, Origin(10_000 + 24 * HOUR, 1))
+    assert life.table.holds == dict.fromkeys(BOTH, Hold(10_000 + 24 * HOUR, 1))
     assert life.row.not_before == 10_000 + 24 * HOUR
 
 
@@ -378,25 +378,25 @@ def test_consecutive_throttles_double_the_hold_and_simultaneous_ones_count_once(
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(throttled(1, task="u"), at=11_000)
-    assert life.table.origins["one:80"] == Origin(13_000, 1), "it was on its way already"
+    assert life.table.holds["one:80"] == Hold(13_000, 1), "it was on its way already"
     life.commit(given(2, "a"), throttled(2), at=13_000)
-    assert life.table.origins["one:80"] == Origin(17_000, 2), "it throttled again"
+    assert life.table.holds["one:80"] == Hold(17_000, 2), "it throttled again"
     life.commit(given(3, "a"), throttled(3), at=17_000)
-    assert life.table.origins["one:80"] == Origin(25_000, 3)
+    assert life.table.holds["one:80"] == Hold(25_000, 3)
 
 
 def test_hold_is_not_shortened_by_another() -> None:
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1, 60_000), at=10_000)
     life.commit(throttled(1, 5_000, task="u"), at=11_000)
-    assert life.table.origins["one:80"] == Origin(70_000, 1)
+    assert life.table.holds["one:80"] == Hold(70_000, 1)
 
 
 def test_success_clears_the_hold() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1), at=10_000)
     life.commit(given(2, "a"), Complete("t", 2, RESULT), at=12_000)
-    assert life.table.origins == {}
+    assert life.table.holds == {}
 
 
 def test_download_started_earlier_does_not_clear_the_hold() -> None:
@@ -404,7 +404,7 @@ def test_download_started_earlier_does_not_clear_the_hold() -> None:
     life = Life(Submit("u", only), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(Complete("u", 1, RESULT), at=11_999)
-    assert life.table.origins.keys() == set(BOTH), "it is still on hold"
+    assert life.table.holds.keys() == set(BOTH), "it is still on hold"
 
 
 def test_success_clears_only_its_own_origins() -> None:
@@ -412,29 +412,29 @@ def test_success_clears_only_its_own_origins() -> None:
     life = Life(Submit("u", only), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(Complete("u", 1, RESULT), at=12_000)
-    assert life.table.origins.keys() == {"two:8443"}
+    assert life.table.holds.keys() == {"two:8443"}
 
 
-@pytest.mark.parametrize(("later", "strikes"), [(0, 2), (1, 1)])
-def test_throttle_count_expires(later: int, strikes: int) -> None:
-    assert FORGIVEN_AFTER_MS == HOUR
+@pytest.mark.parametrize(("later", "consecutive_failures"), [(0, 2), (1, 1)])
+def test_throttle_count_expires(later: int, consecutive_failures: int) -> None:
+    assert BACKOFF_RESET_MS == HOUR
     life = Life(given(1, "a"))
     life.commit(throttled(1), at=10_000)
     life.commit(given(2, "a"), throttled(2), at=12_000 + HOUR + later)
-    assert life.table.origins["one:80"].strikes == strikes
+    assert life.table.holds["one:80"].consecutive_failures == consecutive_failures
 
 
 def test_expired_holds_are_removed_when_any_origin_is_held() -> None:
     life = Life(Submit("u", TaskSpec(urls=("http://three/f",))), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(throttled(1, task="u"), at=12_000 + HOUR + 1)
-    assert life.table.origins.keys() == {"three:80"}
+    assert life.table.holds.keys() == {"three:80"}
 
 
 def test_magnet_link_has_no_origin_to_hold() -> None:
     life = Life(given(1, "a"), spec=TaskSpec(urls=("magnet:?xt=urn:btih:0",)))
     assert life.commit(throttled(1)) is None
-    assert life.table.origins == {}
+    assert life.table.holds == {}
 
 
 # -- attempts that were lost with their node ----------------------------------------------------------------------

@@ -29,7 +29,7 @@ async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypa
     site.consensus.heal(upgraded.me.id)
     await site.settled()
     expected, table = proposer.replica.table, upgraded.replica.table
-    assert (table.tasks, table.origins, table.absences) == (expected.tasks, expected.origins, expected.absences)
+    assert (table.tasks, table.holds, table.outages) == (expected.tasks, expected.holds, expected.outages)
 
 
 def test_snapshot_of_the_first_release_is_readable() -> None:

@@ -899,7 +899,7 @@ async def test_retry_after_of_server_is_reported(site: FakeSite, not_before: int
         await until(lambda: node.row(A)() == "pending")
     assert node.task(A).not_before == site.clock.now() + not_before
     assert node.task(A).failed_attempts == 0
-    assert [origin.until for origin in node.replica.table.origins.values()] == [site.clock.now() + not_before]
+    assert [origin.until for origin in node.replica.table.holds.values()] == [site.clock.now() + not_before]
 
 
 async def test_missing_retry_after_uses_default_delay(site: FakeSite) -> None:
