@@ -3,21 +3,18 @@
 from aiohttp import web
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
-from ariacluster.protocol import requests, resources
+from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import MergeRequest, RecoverRequest, TransferRequest
 from ariacluster_node.api.http import SERVICES, json_response, parse_body, write_services
 from ariacluster_node.api.peers import is_from_member
-from ariacluster_node.api.route_declarations import WRITES, Routes
+from ariacluster_node.api.route_declarations import Routes
 
 routes = Routes()
 
 
 @routes.operation(
-    "get",
-    paths.CLUSTER,
-    "Get the members, the voters and the leader",
-    resources.ClusterResource,
+    "get", paths.CLUSTER, "Get the members, the voters and the leader", resources.ClusterResource, local=True
 )
 async def show(request: web.Request) -> web.Response:
     return json_response(request.app[SERVICES].overview.cluster())
@@ -29,6 +26,7 @@ async def show(request: web.Request) -> web.Response:
     "Explain how a node joins (always an error)",
     resources.ClusterResource,
     errors=(Conflict,),
+    local=True,
 )
 async def join(_: web.Request) -> web.Response:
     """Refuse: a running node already belongs to a cluster."""
@@ -40,9 +38,9 @@ async def join(_: web.Request) -> web.Response:
     paths.CLUSTER_TRANSFER,
     "Transfer leadership to another voter",
     resources.ClusterResource,
-    body=requests.TransferRequest,
+    body=TransferRequest,
     example={"node": "nas"},
-    errors=(*WRITES, Unavailable, NotFound, Conflict),
+    errors=(Unavailable, NotFound, Conflict),
 )
 async def transfer(request: web.Request) -> web.Response:
     transfer_request = await parse_body(request, TransferRequest)
@@ -56,9 +54,9 @@ async def transfer(request: web.Request) -> web.Response:
     paths.CLUSTER_MERGE,
     "Merge this cluster into another one with the same name",
     resources.ClusterResource,
-    body=requests.MergeRequest,
+    body=MergeRequest,
     example={"into": "4f2a"},
-    errors=(*WRITES, NotFound, Conflict),
+    errors=(NotFound, Conflict),
 )
 async def merge(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
@@ -72,6 +70,7 @@ async def merge(request: web.Request) -> web.Response:
     "Show what a recovery would keep and lose",
     resources.RecoveryResource,
     errors=(NotReady,),
+    local=True,
 )
 async def recovery(request: web.Request) -> web.Response:
     return json_response(request.app[SERVICES].overview.recovery())
@@ -82,9 +81,9 @@ async def recovery(request: web.Request) -> web.Response:
     paths.CLUSTER_RECOVER,
     "Start a new cluster with this node's data after the majority is lost",
     resources.ClusterResource,
-    body=requests.RecoverRequest,
+    body=RecoverRequest,
     example={"confirm": "0123456789abcdef"},
-    errors=(*WRITES, Conflict),
+    errors=(Conflict,),
 )
 async def recover(request: web.Request) -> web.Response:
     services = request.app[SERVICES]

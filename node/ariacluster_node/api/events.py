@@ -35,6 +35,8 @@ MAX_MESSAGE_BYTES = 64 * 1024
 SUBSCRIPTION_ENDED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) after the `Bye` frame; the close reason is its `code`."""
 
+TOP = Parameter("top", "Number of the fastest downloads to include in each summary.", integer(0, MAX_TOP, 0))
+
 HEADERS = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
@@ -61,19 +63,20 @@ def add_routes(app: web.Application, hub: EventHub) -> None:
     parameters=(
         Parameter("topics", f"Topics to receive: {', '.join(TOPICS)}. Default: all.", COMMA_LIST),
         Parameter("watch", f"Ids of tasks to receive changes of, at most {paths.MAX_WATCHED}.", COMMA_LIST),
-        Parameter("top", "Number of the fastest downloads to include in each summary.", integer(0, MAX_TOP, 0)),
+        TOP,
         Parameter("since", "Continue after the event with this number.", integer(0, 2**53)),
         Parameter(
             "Last-Event-ID", "Same as `since`; browsers send it when they reconnect.", integer(0, 2**53), "header"
         ),
     ),
     errors=(NoLeader, NotReady, Overloaded),
+    local=True,
 )
 async def events(request: web.Request) -> web.StreamResponse:
     check_query(request, "topics", "watch", "top", "since")
     topics = _parse_topics(request.query.get("topics"))
     watch = _check_ids(split_commas(request.query.get("watch")))
-    top = int_param(request, "top", default=0, minimum=0, maximum=MAX_TOP)
+    top = int_param(request, TOP)
     since = _parse_since(request)
     await read_services(request)  # so that the first frame includes all confirmed writes
     socket = web.WebSocketResponse(

@@ -35,7 +35,15 @@ from ariacluster_node.api.http import (
     write_services,
 )
 from ariacluster_node.api.peers import is_from_member
-from ariacluster_node.api.route_declarations import FRESH, READS, TASK_ID, WRITES, Message, Parameter, Routes
+from ariacluster_node.api.route_declarations import (
+    FLAG,
+    TASK_ID,
+    TEXT,
+    Message,
+    Parameter,
+    Routes,
+    integer,
+)
 from ariacluster_node.cluster.peer_client import PeerResponse
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
@@ -55,16 +63,12 @@ MAX_PROBLEM_BYTES = 64 * 1024
 _RANGE = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 
 FULL_ID = TASK_ID._replace(description="The task's complete id.")
-INDEX = Parameter(
-    "index", "Number of the file, from 1.", {"type": "integer", "minimum": 1, "maximum": MAX_INDEX}, "path", True
-)
-INLINE = Parameter(
-    "inline", "Let the browser play or show the file instead of saving it.", {"type": "boolean", "default": False}
-)
-RANGE = Parameter("Range", "Part of the file: `bytes=FIRST-LAST`.", {"type": "string"}, "header")
-TOKEN = Parameter("token", "From `POST /tasks/{id}/share`.", {"type": "string"}, "path", True)
-NAME = Parameter("name", "Any name; it only makes the link readable.", {"type": "string"}, "path", True)
-CHOSEN = Parameter("files", "Numbers of the files, separated by commas. By default, all.", {"type": "string"})
+INDEX = Parameter("index", "Number of the file, from 1.", integer(1, MAX_INDEX), "path")
+INLINE = Parameter("inline", "Let the browser play or show the file instead of saving it.", FLAG)
+RANGE = Parameter("Range", "Part of the file: `bytes=FIRST-LAST`.", TEXT, "header")
+TOKEN = Parameter("token", "From `POST /tasks/{id}/share`.", TEXT, "path")
+NAME = Parameter("name", "Any name; it only makes the link readable.", TEXT, "path")
+CHOSEN = Parameter("files", "Numbers of the files, separated by commas. By default, all.", TEXT)
 
 
 def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) -> None:
@@ -79,9 +83,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     paths.TASK_FILES,
     "List the files of a task, and where they are",
     resources.TaskFilesResource,
-    parameters=(TASK_ID, FRESH),
-    errors=(*READS, TaskNotFound, Conflict, Unavailable),
-    read=True,
+    errors=(Unavailable,),
 )
 async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
@@ -96,10 +98,9 @@ async def list_files(request: web.Request) -> web.Response:
     paths.TASK_FILE,
     "Download a file of a task. While the task is running, the response follows the download",
     ("*/*", str),
-    parameters=(FULL_ID, INDEX, INLINE, RANGE, FRESH),
-    errors=(*READS, TaskNotFound, NotFound, Conflict, Unavailable),
+    parameters=(FULL_ID, INDEX, INLINE, RANGE),
+    errors=(TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition", "ETag"),
-    partial=True,
 )
 async def get_file(request: web.Request) -> web.StreamResponse:
     task_id, index = full_task_id(request.match_info["id"]), _index(request.match_info["index"], "index")
@@ -109,7 +110,7 @@ async def get_file(request: web.Request) -> web.StreamResponse:
 
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
-    inline = bool(bool_param(request, "inline"))
+    inline = bool_param(request, "inline")
 
     async def send() -> web.StreamResponse:
         content = await request.app[FILES].open(task, index)
@@ -128,8 +129,8 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     paths.TASK_ARCHIVE,
     "Download the files of a completed task as an uncompressed zip archive",
     ("application/zip", str),
-    parameters=(FULL_ID, CHOSEN, FRESH),
-    errors=(*READS, TaskNotFound, NotFound, Conflict, Unavailable),
+    parameters=(FULL_ID, CHOSEN),
+    errors=(TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition",),
 )
 async def get_archive(request: web.Request) -> web.StreamResponse:
@@ -159,8 +160,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     resources.TaskResource,
     body=requests.MoveRequest,
     example={"node": "nas"},
-    parameters=(TASK_ID,),
-    errors=(*WRITES, TaskNotFound, Conflict, Unavailable),
+    errors=(Unavailable,),
     status=201,
 )
 async def copy(request: web.Request) -> web.Response:
@@ -177,8 +177,7 @@ async def copy(request: web.Request) -> web.Response:
     resources.ShareResource,
     body=requests.ShareRequest,
     example={"expires_in": 86_400},
-    parameters=(TASK_ID,),
-    errors=(*WRITES, TaskNotFound, NotFound, Conflict),
+    errors=(NotFound,),
 )
 async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
@@ -197,7 +196,7 @@ async def share(request: web.Request) -> web.Response:
     "Revoke all links to the files of a task",
     Message,
     parameters=(TASK_ID,),
-    errors=(*WRITES, TaskNotFound),
+    errors=(TaskNotFound,),
 )
 async def revoke_links(request: web.Request) -> web.Response:
     services = await write_services(request)
@@ -211,10 +210,9 @@ async def revoke_links(request: web.Request) -> web.Response:
     paths.SHARED,
     "Download shared files",
     ("*/*", str),
-    parameters=(TOKEN, NAME, INLINE, RANGE, FRESH),
-    errors=(*READS, NotFound, Unavailable),
+    parameters=(TOKEN, NAME, INLINE, RANGE),
+    errors=(NotFound, Unavailable),
     headers=("Content-Disposition", "ETag"),
-    partial=True,
 )
 async def get_shared(request: web.Request) -> web.StreamResponse:
     check_query(request, "inline", "fresh")

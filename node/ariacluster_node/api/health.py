@@ -1,23 +1,31 @@
 """Liveness and readiness for load balancers and supervisors."""
 
+import msgspec
 from aiohttp import web
 
 from ariacluster.domain.errors import NoLeader, NotReady
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.http import SERVICES, check_query, json_response
-from ariacluster_node.api.route_declarations import Health, Parameter, Routes
+from ariacluster_node.api.route_declarations import Parameter, Routes
 
 routes = Routes()
 
-
-@routes.operation(
-    "get",
-    paths.LIVEZ,
-    "Check whether the process is running",
-    Health,
+NO_LEADER = Parameter(
+    "no_leader",
+    "Also succeed without a leader: reads and running downloads don't need one.",
+    {"type": "string", "enum": [""]},
 )
+
+
+class Health(msgspec.Struct, frozen=True):
+    """`status` is `alive` or `ready`."""
+
+    status: str
+
+
+@routes.operation("get", paths.LIVEZ, "Check whether the process is running", Health, local=True)
 async def livez(_request: web.Request) -> web.Response:
-    return json_response({"status": "alive"})
+    return json_response(Health("alive"))
 
 
 @routes.operation(
@@ -25,13 +33,8 @@ async def livez(_request: web.Request) -> web.Response:
     paths.READYZ,
     "Check whether the node accepts writes",
     Health,
-    parameters=(
-        Parameter(
-            "no_leader",
-            "Also succeed without a leader: reads and running downloads don't need one.",
-            {"type": "string", "enum": [""]},
-        ),
-    ),
+    local=True,
+    parameters=(NO_LEADER,),
     errors=(NotReady, NoLeader),
 )
 async def readyz(request: web.Request) -> web.Response:
@@ -47,4 +50,4 @@ async def readyz(request: web.Request) -> web.Response:
         raise NotReady("cluster.catching_up")
     if status.leader is not None and services.local_node.is_joining:
         raise NotReady("cluster.joining")
-    return json_response({"status": "ready"})
+    return json_response(Health("ready"))

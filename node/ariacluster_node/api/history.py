@@ -6,10 +6,12 @@ from ariacluster.domain.history import Kind
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.http import check_query, int_param, read_response, read_services, split_commas
-from ariacluster_node.api.route_declarations import COMMA_LIST, FRESH, LIMIT, READS, TEXT, Parameter, Routes, integer
+from ariacluster_node.api.route_declarations import COMMA_LIST, LIMIT, TEXT, Parameter, Routes, integer
 from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()
+
+BEFORE = Parameter("before", "Only events before the one with this number.", integer(1, 2**62))
 
 
 @routes.operation(
@@ -21,12 +23,9 @@ routes = Routes()
         Parameter("task", "Only events of this task: its id or the first characters of it.", TEXT),
         Parameter("node", "Only events of this node: its id or name.", TEXT),
         Parameter("kind", f"Only events of these kinds: {', '.join(Kind)}.", COMMA_LIST),
-        Parameter("before", "Only events before the one with this number.", integer(1, 2**62)),
+        BEFORE,
         LIMIT,
-        FRESH,
     ),
-    errors=READS,
-    read=True,
 )
 async def history(request: web.Request) -> web.Response:
     check_query(request, "task", "node", "kind", "before", "limit", "fresh")
@@ -35,20 +34,14 @@ async def history(request: web.Request) -> web.Response:
         task=request.query.get("task") or None,
         node=request.query.get("node") or None,
         kinds=split_commas(request.query.get("kind")),
-        before=int_param(request, "before", default=0, minimum=1, maximum=2**62) or None,
-        limit=int_param(request, "limit", default=paths.DEFAULT_LIMIT, minimum=1, maximum=paths.MAX_LIMIT),
+        before=int_param(request, BEFORE) or None,
+        limit=int_param(request, LIMIT),
     )
     return read_response(services, fitting(entries))
 
 
 @routes.operation(
-    "get",
-    paths.STATISTICS,
-    "Get the bytes per day by node, tag and uplink",
-    resources.StatisticsResource,
-    parameters=(FRESH,),
-    errors=READS,
-    read=True,
+    "get", paths.STATISTICS, "Get the bytes per day by node, tag and uplink", resources.StatisticsResource
 )
 async def statistics(request: web.Request) -> web.Response:
     check_query(request, "fresh")

@@ -21,6 +21,7 @@ from ariacluster.messages import message
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.problems import CONTENT_TYPE, problem_of
 from ariacluster_node.api import limits
+from ariacluster_node.api.route_declarations import Parameter
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -101,7 +102,7 @@ async def read_services(request: web.Request) -> Services:
     If that takes too long, the response is marked as stale. `fresh=true` returns an error instead; `fresh=false` doesn't wait.
     """
     services = request.app[SERVICES]
-    fresh = bool_param(request, "fresh", default=None)
+    fresh = bool_param(request, "fresh") if "fresh" in request.query else None
     if fresh:
         await services.replica.sync()
     elif fresh is None and not await services.replica.try_sync():
@@ -144,10 +145,8 @@ def check_query(request: web.Request, *names: str) -> None:
             raise InvalidInput(reason, field=name)
 
 
-def bool_param(request: web.Request, name: str, *, default: bool | None = False) -> bool | None:
-    text = request.query.get(name)
-    if text is None:
-        return default
+def bool_param(request: web.Request, name: str) -> bool:
+    text = request.query.get(name, "false")
     if text not in ("true", "false"):
         raise InvalidInput("request.flag", field=name)
     return text == "true"
@@ -157,10 +156,12 @@ def split_commas(text: str | None) -> list[str]:
     return [item for item in (text or "").split(",") if item]
 
 
-def int_param(request: web.Request, name: str, *, default: int, minimum: int, maximum: int) -> int:
+def int_param(request: web.Request, parameter: Parameter) -> int:
+    """Return a query parameter within the range of its schema. If it is missing, return its default, or 0."""
+    name, minimum, maximum = parameter.name, parameter.schema["minimum"], parameter.schema["maximum"]
     text = request.query.get(name)
     if text is None:
-        return default
+        return int(parameter.schema.get("default", 0))
     if not text.isascii() or not text.isdigit() or len(text) > 19 or not minimum <= int(text) <= maximum:
         raise InvalidInput("input.range", least=minimum, most=maximum, field=name)
     return int(text)

@@ -104,6 +104,7 @@ def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
     paths.METRICS,
     "Get this node's metrics for Prometheus",
     ("text/plain", "application/openmetrics-text", str),
+    local=True,
 )
 async def metrics(request: web.Request) -> web.Response:
     check_query(request)

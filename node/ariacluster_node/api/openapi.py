@@ -14,7 +14,7 @@ from ariacluster.protocol import problems
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api import cluster, events, files, health, history, metrics, nodes, settings, tasks
 from ariacluster_node.api.http import check_query
-from ariacluster_node.api.route_declarations import ALWAYS, WITH_BODY, Json, Operation, Parameter, Routes
+from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes
 
 routes = Routes()
 
@@ -101,10 +101,10 @@ def _operation(operation: Operation, schemas: Schemas) -> Json:
         "operationId": _operation_id(operation),
         "tags": [operation.path.split("/")[1].split(".")[0]],
         "summary": operation.summary,
-        "parameters": [_parameter(parameter) for parameter in operation.parameters],
+        "parameters": [_parameter(parameter) for parameter in operation.all_parameters()],
         "responses": {str(operation.status): _response(operation, schemas)} | _errors(operation, schemas),
     }
-    if operation.partial:
+    if files.RANGE in operation.parameters:
         partial = {
             "206": {**described["responses"]["200"], "description": "The requested part"},
             "304": {"description": "Not modified (`If-None-Match`)"},
@@ -123,14 +123,14 @@ def _parameter(parameter: Parameter) -> Json:
     return {
         "name": parameter.name,
         "in": parameter.place,
-        "required": parameter.required,
+        "required": parameter.place == "path",
         "description": parameter.description,
         "schema": parameter.schema,
     }
 
 
 def _response(operation: Operation, schemas: Schemas) -> Json:
-    names = [*operation.headers, *([paths.STALE] if operation.read else [])]
+    names = list(operation.headers)
     kind = _response_type(operation)
     if isinstance(operation.response, tuple):  # not JSON
         schema: Json = {"type": "string"}
@@ -140,6 +140,8 @@ def _response(operation: Operation, schemas: Schemas) -> Json:
         content = {media_type: {"schema": schema} for media_type in operation.response[:-1]}
     else:
         content = {"application/json": {"schema": schemas[kind]}}
+        if operation.is_read:
+            names.append(paths.STALE)
     described: Json = {"description": "Success", "content": content}
     if names:
         described["headers"] = {name: {"$ref": f"#/components/headers/{name}"} for name in names}
@@ -148,9 +150,8 @@ def _response(operation: Operation, schemas: Schemas) -> Json:
 
 def _errors(operation: Operation, schemas: Schemas) -> Json:
     """Return the error responses by status, with an example for each code."""
-    errors = [*ALWAYS, *operation.errors, *(WITH_BODY if operation.body is not None else ())]
     by_status: dict[int, list[type[AriaClusterError]]] = {}
-    for error in sorted(set(errors), key=lambda error: (error.status, error.code)):
+    for error in sorted(operation.all_errors(), key=lambda error: (error.status, error.code)):
         by_status.setdefault(error.status, []).append(error)
     described: Json = {}
     for status, kinds in by_status.items():
@@ -179,23 +180,13 @@ def _file(name: str) -> bytes:
     return resources.files(__package__).joinpath("docs_page", name).read_bytes()
 
 
-@routes.operation(
-    "get",
-    paths.OPENAPI,
-    "Get this API's OpenAPI document",
-    dict[str, Any],
-)
+@routes.operation("get", paths.OPENAPI, "Get this API's OpenAPI document", dict[str, Any], local=True)
 async def openapi(request: web.Request) -> web.Response:
     check_query(request)
     return web.Response(body=_encoded(), content_type="application/json")
 
 
-@routes.operation(
-    "get",
-    paths.DOCS,
-    "Show this API in the browser",
-    ("text/html", str),
-)
+@routes.operation("get", paths.DOCS, "Show this API in the browser", ("text/html", str), local=True)
 async def page(request: web.Request) -> web.Response:
     check_query(request)
     return _page("page.html")

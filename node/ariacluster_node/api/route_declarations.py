@@ -11,9 +11,9 @@ from ariacluster.domain.errors import (
     Conflict,
     Forbidden,
     InvalidInput,
-    InvalidTransition,
     NoLeader,
     NoQuorum,
+    NotFound,
     NotReady,
     Overloaded,
     PayloadTooLarge,
@@ -23,7 +23,6 @@ from ariacluster.domain.errors import (
     UnsupportedCommand,
     UnsupportedMediaType,
 )
-from ariacluster.domain.task import TaskState
 from ariacluster.protocol import routes as paths
 
 Json = dict[str, Any]
@@ -34,15 +33,13 @@ class Parameter(NamedTuple):
     description: str
     schema: Json
     place: str = "query"
-    required: bool = False
 
 
 class Operation(NamedTuple):
-    """Description of a request.
+    """Description of a request. `all_parameters` and `all_errors` add those that follow from its method and path.
 
-    `response`: type of the JSON body, or a tuple of media types followed by the type of the content. `errors`: possible errors
-    besides `ALWAYS`. `read`: the response comes from the node's copy and has the header that says whether it may be stale.
-    `partial`: the request may ask for a range of bytes (RFC 9110, section 14).
+    `response`: type of the JSON body, or a tuple of media types followed by the type of the content. `local`: the handler
+    neither waits for confirmed writes nor makes one, so it has none of their parameters and errors.
     """
 
     method: str
@@ -55,9 +52,30 @@ class Operation(NamedTuple):
     parameters: Sequence[Parameter] = ()
     errors: Sequence[type[AriaClusterError]] = ()
     headers: Sequence[str] = ()
-    read: bool = False
     body_required: bool = True
-    partial: bool = False
+    local: bool = False
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the response comes from this node's copy of the replicated state."""
+        return self.method == "get" and not self.local
+
+    def all_parameters(self) -> list[Parameter]:
+        return [*self._implied_id(), *self.parameters, *([FRESH] if self.is_read else [])]
+
+    def all_errors(self) -> set[type[AriaClusterError]]:
+        errors = set(self.errors).union(ALWAYS, WITH_BODY if self.body is not None else ())
+        if not self.local:
+            errors.update(READS if self.is_read else WRITES)
+        for parameter in self._implied_id():
+            errors |= {TaskNotFound if parameter is TASK_ID else NotFound, Conflict}  # unknown, or ambiguous
+        return errors
+
+    def _implied_id(self) -> list[Parameter]:
+        """Return the id in the path, unless the route describes its path parameters and their errors itself."""
+        if "{id}" not in self.path or any(parameter.place == "path" for parameter in self.parameters):
+            return []
+        return [TASK_ID if self.path.startswith(paths.TASK) else NODE_ID]
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -66,26 +84,14 @@ class Message(msgspec.Struct, frozen=True):
     message: str
 
 
-class Health(msgspec.Struct, frozen=True):
-    """`status` is `alive` or `ready`."""
-
-    status: str
-
-
-ALWAYS: tuple[type[AriaClusterError], ...] = (InvalidInput, Forbidden)
-WITH_BODY: tuple[type[AriaClusterError], ...] = (PayloadTooLarge, UnsupportedMediaType, RequestTimeout)
-READS: tuple[type[AriaClusterError], ...] = (NoLeader, NoQuorum, NotReady, UnknownOutcome)
-WRITES: tuple[type[AriaClusterError], ...] = (
-    NoLeader,
-    NoQuorum,
-    NotReady,
-    Overloaded,
-    UnknownOutcome,
-    UnsupportedCommand,
-)
-TASK_WRITES: tuple[type[AriaClusterError], ...] = (*WRITES, TaskNotFound, Conflict, InvalidTransition)
+ALWAYS = (InvalidInput, Forbidden)
+WITH_BODY = (PayloadTooLarge, UnsupportedMediaType, RequestTimeout)
+READS = (NoLeader, NoQuorum, NotReady, UnknownOutcome)
+WRITES = (*READS, Overloaded, UnsupportedCommand)
 
 TEXT: Json = {"type": "string"}
+FLAG: Json = {"type": "boolean", "default": False}
+ID: Json = {"type": "string", "minLength": 1}
 COMMA_LIST: Json = {"type": "string", "description": "Separate several values with commas."}
 
 
@@ -103,29 +109,9 @@ FRESH = Parameter(
 LIMIT = Parameter("limit", "Maximum number of items on a page.", integer(1, paths.MAX_LIMIT, paths.DEFAULT_LIMIT))
 OFFSET = Parameter("offset", "Number of items to skip.", integer(0, 2**53, 0))
 CURSOR = Parameter("cursor", "Start of the page, from the `Link` header of the previous one.", TEXT)
-TASK_ID = Parameter(
-    "id",
-    "The task's id, or its first characters if no other task has them.",
-    {"type": "string", "minLength": 1},
-    "path",
-    True,
-)
-NODE_ID = Parameter("id", "The node's id or name.", {"type": "string", "minLength": 1}, "path", True)
-KEY = Parameter(
-    paths.IDEMPOTENCY_KEY,
-    "Makes it safe to repeat the request: the same key returns the same task.",
-    {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"},
-    "header",
-)
-SORT = Parameter(
-    "sort",
-    "Field to sort by; with a leading `-`, in descending order.",
-    {"type": "string", "enum": [*paths.SORTS, *(f"-{sort}" for sort in paths.SORTS)], "default": "created"},
-)
+TASK_ID = Parameter("id", "The task's id, or its first characters if no other task has them.", ID, "path")
+NODE_ID = Parameter("id", "The node's id or name.", ID, "path")
 PAGED = ("X-Total-Count", "Link")
-STATES = ", ".join(state.value for state in TaskState)
-
-EXAMPLE_TASK: Json = {"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -5,24 +5,15 @@ from aiohttp import web
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import to_text
-from ariacluster.protocol import requests
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster_node.api.http import json_response, parse_body, read_response, read_services, write_services
-from ariacluster_node.api.route_declarations import FRESH, READS, WRITES, Routes
+from ariacluster_node.api.route_declarations import Routes
 
 routes = Routes()
 
 
-@routes.operation(
-    "get",
-    paths.SETTINGS,
-    "Get the cluster settings",
-    ClusterSettings,
-    parameters=(FRESH,),
-    errors=READS,
-    read=True,
-)
+@routes.operation("get", paths.SETTINGS, "Get the cluster settings", ClusterSettings)
 async def show(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.settings.show())
@@ -33,9 +24,9 @@ async def show(request: web.Request) -> web.Response:
     paths.SETTINGS,
     "Change cluster settings",
     ClusterSettings,
-    body=requests.SettingsPatch,
+    body=SettingsPatch,
     example={"strategy": "round_robin", "origin_limits": {"mirror.example.org": 4}},
-    errors=(*WRITES, Conflict),
+    errors=(Conflict,),
 )
 async def change(request: web.Request) -> web.Response:
     patch = await parse_body(request, SettingsPatch)
@@ -43,9 +34,7 @@ async def change(request: web.Request) -> web.Response:
     return json_response(await services.settings.change(patch))
 
 
-@routes.operation(
-    "post", paths.NOTIFICATIONS_TEST, "Send a test notification", dict[str, str], errors=(*WRITES, Conflict)
-)
+@routes.operation("post", paths.NOTIFICATIONS_TEST, "Send a test notification", dict[str, str], errors=(Conflict,))
 async def send_test_notification(request: web.Request) -> web.Response:
     services = await write_services(request)
     await services.notifications.send_test()

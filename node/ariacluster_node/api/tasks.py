@@ -4,10 +4,17 @@ import hmac
 
 from aiohttp import web
 
-from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, NotFound, TaskNotFound, Unavailable
+from ariacluster.domain.errors import (
+    Conflict,
+    Duplicate,
+    InvalidInput,
+    InvalidTransition,
+    NotFound,
+    Unavailable,
+)
 from ariacluster.domain.file_types import FILE_TYPES
-from ariacluster.domain.task import MAX_TEXT
-from ariacluster.protocol import requests, resources
+from ariacluster.domain.task import MAX_TEXT, TaskState
+from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import (
     BatchRequest,
@@ -39,28 +46,19 @@ from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import (
     COMMA_LIST,
     CURSOR,
-    EXAMPLE_TASK,
-    FRESH,
-    KEY,
+    FLAG,
     LIMIT,
     OFFSET,
     PAGED,
-    READS,
-    SORT,
-    STATES,
-    TASK_ID,
-    TASK_WRITES,
     TEXT,
-    WRITES,
     Message,
     Operation,
     Parameter,
     Routes,
+    integer,
 )
 
 routes = Routes()
-
-MAX_SIZE = 2**50
 
 ANY_TASK = paths.TASK.replace("{id}", "{id:(?!(?:batch|bulk|import)$)[^{}/]+}")
 ANY_TASK_ACTION = paths.TASK_ACTION.replace("{action}", "{action:(?!(?:live|files|archive|share|copy)$)[^{}/]+}")
@@ -74,16 +72,23 @@ MAX_SUBMIT = MAX_TEXT + MAX_BODY
 MAX_BATCH_BYTES = 32 * 1024 * 1024
 """Size limit of a body with many tasks."""
 
-
-@routes.operation(
-    "get",
-    paths.STATUS,
-    "Get the status of the cluster",
-    resources.StatusResource,
-    parameters=(FRESH,),
-    errors=READS,
-    read=True,
+KEY = Parameter(
+    paths.IDEMPOTENCY_KEY,
+    "Makes it safe to repeat the request: the same key returns the same task.",
+    {"type": "string", "minLength": 1, "maxLength": MAX_KEY_CHARS, "pattern": "^[!-~]+$"},
+    "header",
 )
+SORT = Parameter(
+    "sort",
+    "Field to sort by; with a leading `-`, in descending order.",
+    {"type": "string", "enum": [*paths.SORTS, *(f"-{sort}" for sort in paths.SORTS)], "default": "created"},
+)
+MIN_SIZE = Parameter("min_size", "Only completed tasks with at least this many bytes.", integer(0, 2**50))
+
+EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}
+
+
+@routes.operation("get", paths.STATUS, "Get the status of the cluster", resources.StatusResource)
 async def status(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.overview.status())
@@ -95,10 +100,10 @@ async def status(request: web.Request) -> web.Response:
     "Add a task",
     resources.TaskResource,
     status=201,
-    body=requests.TaskCreate,
+    body=TaskCreate,
     example=EXAMPLE_TASK,
     parameters=(KEY,),
-    errors=(*WRITES, Conflict, Duplicate),
+    errors=(Conflict, Duplicate),
     headers=("Location",),
 )
 async def submit(request: web.Request) -> web.Response:
@@ -114,10 +119,9 @@ async def submit(request: web.Request) -> web.Response:
     paths.TASKS_BATCH,
     f"Add up to {paths.MAX_BATCH:,} tasks",
     resources.BatchResult,
-    body=requests.BatchRequest,
+    body=BatchRequest,
     example={"tasks": [EXAMPLE_TASK, {"url": "https://example.com/other.iso"}]},
     parameters=(KEY,),
-    errors=WRITES,
 )
 async def batch(request: web.Request) -> web.Response:
     async with parse_batch(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
@@ -130,10 +134,9 @@ async def batch(request: web.Request) -> web.Response:
     paths.TASKS_IMPORT,
     "Add tasks from a list of links or an aria2 input file",
     resources.BatchResult,
-    body=requests.ImportRequest,
+    body=ImportRequest,
     example={"text": "https://example.com/a.iso\n  dir=iso\n", "defaults": {"priority": "low"}},
     parameters=(KEY,),
-    errors=WRITES,
 )
 async def import_list(request: web.Request) -> web.Response:
     async with parse_batch(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
@@ -145,9 +148,8 @@ async def import_list(request: web.Request) -> web.Response:
     paths.TASKS_BULK,
     f"Run an action ({', '.join(paths.TASK_BULK_ACTIONS)}) on all tasks that match a filter",
     resources.BulkResult,
-    body=requests.BulkRequest,
+    body=BulkRequest,
     example={"action": "retry", "matching": {"state": ["failed"]}},
-    errors=WRITES,
 )
 async def bulk(request: web.Request) -> web.Response:
     async with parse_batch(request, BulkRequest) as body:
@@ -163,7 +165,7 @@ async def bulk(request: web.Request) -> web.Response:
     "List tasks",
     list[resources.TaskResource],
     parameters=(
-        Parameter("state", f"Only tasks in these states: {STATES}.", COMMA_LIST),
+        Parameter("state", f"Only tasks in these states: {', '.join(TaskState)}.", COMMA_LIST),
         Parameter("node", "Only tasks assigned to this node: its id or name.", TEXT),
         Parameter("tag", "Only tasks with this tag: `KEY=VALUE` or `KEY`.", COMMA_LIST),
         Parameter(
@@ -174,22 +176,16 @@ async def bulk(request: web.Request) -> web.Response:
             "Only completed tasks whose largest file has this type.",
             {"type": "string", "enum": [*FILE_TYPES]},
         ),
-        Parameter(
-            "min_size",
-            "Only completed tasks with at least this many bytes.",
-            {"type": "integer", "minimum": 0, "maximum": MAX_SIZE},
-        ),
+        MIN_SIZE,
         Parameter("stored_on", "Only completed tasks whose files this node has: its id or name.", TEXT),
         Parameter("ids", "Only tasks with these complete ids.", COMMA_LIST),
         SORT,
         LIMIT,
         CURSOR,
         OFFSET,
-        FRESH,
     ),
-    errors=(*READS, NotFound, Conflict),
+    errors=(NotFound, Conflict),
     headers=PAGED,
-    read=True,
 )
 async def list_tasks(request: web.Request) -> web.Response:
     query = request.query
@@ -203,30 +199,21 @@ async def list_tasks(request: web.Request) -> web.Response:
             tag=split_commas(query.get("tag")),
             q=query.get("q", ""),
             file_type=query.get("file_type", ""),
-            min_size=int_param(request, "min_size", default=0, minimum=0, maximum=MAX_SIZE),
+            min_size=int_param(request, MIN_SIZE),
             stored_on=query.get("stored_on", ""),
         )
     )
     page = await services.task_query.page(
         filtered,
-        sort=query.get("sort", "created"),
+        sort=query.get("sort", SORT.schema["default"]),
         cursor=query.get("cursor"),
-        offset=int_param(request, "offset", default=0, minimum=0, maximum=2**53),
-        limit=int_param(request, "limit", default=paths.DEFAULT_LIMIT, minimum=1, maximum=paths.MAX_LIMIT),
+        offset=int_param(request, OFFSET),
+        limit=int_param(request, LIMIT),
     )
     return read_response(services, page.tasks, paging_headers(request, page.total, page.cursor))
 
 
-@routes.operation(
-    "get",
-    paths.TASK,
-    "Get a task",
-    resources.TaskResource,
-    parameters=(TASK_ID, FRESH),
-    errors=(*READS, TaskNotFound, Conflict),
-    read=True,
-    pattern=ANY_TASK,
-)
+@routes.operation("get", paths.TASK, "Get a task", resources.TaskResource, pattern=ANY_TASK)
 async def show(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.tasks.show(request.match_info["id"]))
@@ -237,9 +224,7 @@ async def show(request: web.Request) -> web.Response:
     paths.TASK_LIVE,
     "Get pieces, files and servers of a running download",
     resources.LiveResource,
-    parameters=(TASK_ID, FRESH),
-    errors=(*READS, TaskNotFound, Conflict, Unavailable),
-    read=True,
+    errors=(Unavailable,),
 )
 async def live(request: web.Request) -> web.Response:
     """If another member forwards the request, skip the read barrier: that member has just passed it."""
@@ -254,10 +239,9 @@ async def live(request: web.Request) -> web.Response:
     paths.TASK,
     "Change a task",
     resources.TaskResource,
-    body=requests.TaskPatch,
+    body=TaskPatch,
     example={"priority": "urgent", "tags": {"place": "attic"}},
-    parameters=(TASK_ID,),
-    errors=TASK_WRITES,
+    errors=(InvalidTransition,),
     pattern=ANY_TASK,
 )
 async def edit(request: web.Request) -> web.Response:
@@ -271,12 +255,12 @@ async def edit(request: web.Request) -> web.Response:
     paths.TASK,
     "Remove a task, with `data=true` also its files",
     Message,
-    parameters=(TASK_ID, Parameter("data", "Delete its files, too.", {"type": "boolean", "default": False})),
-    errors=TASK_WRITES,
+    parameters=(Parameter("data", "Delete its files, too.", FLAG),),
+    errors=(InvalidTransition,),
     pattern=ANY_TASK,
 )
 async def remove(request: web.Request) -> web.Response:
-    data = bool(bool_param(request, "data"))
+    data = bool_param(request, "data")
     services = await write_services(request)
     return json_response({"message": await services.tasks.remove(request.match_info["id"], data=data)})
 
@@ -287,10 +271,9 @@ async def remove(request: web.Request) -> web.Response:
     paths.TASK_MOVE,
     "Move a task to another node, with its partial download or finished files",
     resources.TaskResource,
-    body=requests.MoveRequest,
+    body=MoveRequest,
     example={"node": "nas"},
-    parameters=(TASK_ID,),
-    errors=TASK_WRITES,
+    errors=(InvalidTransition,),
 )
 async def move(request: web.Request) -> web.Response:
     body = await parse_body(request, MoveRequest)
@@ -305,10 +288,9 @@ async def move(request: web.Request) -> web.Response:
     paths.TASK_RELINK,
     "Replace a task's link with another one to the same file",
     resources.TaskResource,
-    body=requests.RelinkRequest,
+    body=RelinkRequest,
     example={"url": "https://mirror.example.com/file.iso"},
-    parameters=(TASK_ID,),
-    errors=TASK_WRITES,
+    errors=(InvalidTransition,),
 )
 async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
@@ -317,16 +299,8 @@ async def relink(request: web.Request) -> web.Response:
 
 
 for action in paths.TASK_ACTIONS:
-    routes.operations.append(
-        Operation(
-            "post",
-            paths.TASK_ACTION.replace("{action}", action),
-            f"{action.capitalize()} a task",
-            resources.TaskResource,
-            parameters=(TASK_ID,),
-            errors=TASK_WRITES,
-        )
-    )
+    path, summary = paths.TASK_ACTION.replace("{action}", action), f"{action.capitalize()} a task"
+    routes.operations.append(Operation("post", path, summary, resources.TaskResource, errors=(InvalidTransition,)))
 
 
 @routes.post(ANY_TASK_ACTION)
