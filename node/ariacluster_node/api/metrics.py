@@ -1,15 +1,17 @@
 """`GET /metrics`: state of this node for Prometheus."""
 
 import asyncio
-import importlib
-from bisect import bisect_left
-from collections import Counter
+from collections.abc import Iterator
 
 from aiohttp import web
+from prometheus_client import Counter, Histogram, disable_created_metrics
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
 
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import FINAL, TaskState
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.http import SERVICES, check_query
+from ariacluster_node.api.http import SERVICES, Services, check_query
 from ariacluster_node.api.route_declarations import Routes
 from ariacluster_node.events.hub import EventHub
 from ariacluster_node.state.replica import Replica
@@ -19,43 +21,30 @@ from ariacluster_node.system.concurrency import until_next
 SAMPLE_INTERVAL_S = 1.0
 """Interval at which the delay of the event loop is measured."""
 
-COMMIT_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""Upper bounds of the buckets of commit times, in seconds."""
+COMMIT_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+LAG_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 
-LAG_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
-"""Upper bounds of the buckets of event loop delays, in seconds."""
-
-
-class Histogram:
-    """Count durations in buckets."""
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)
-        self.total = 0.0
-
-    def observe(self, seconds: float) -> None:
-        self.counts[bisect_left(self.bounds, seconds)] += 1
-        self.total += seconds
+disable_created_metrics()  # type: ignore[no-untyped-call]  # they would only repeat when the node started
 
 
 class Counters:
-    """Count events of this node.
-
-    `commits`: seconds from a proposal of this node until it was applied here. `lag`: seconds by which the event loop was late.
-    """
+    """Count events of this node. They stay out of the library's global registry: a process may have several nodes."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.commits = Histogram(COMMIT_BOUNDS)
-        self.lag = Histogram(LAG_BOUNDS)
-        self.elections = 0
-        """Changes of the leader that this node has seen."""
-        self.failures: Counter[str] = Counter()
-        """Failed attempts by kind."""
-        self.finished: Counter[str] = Counter()
-        """Finished tasks by state."""
-        self.finished_bytes = 0
+        self.commits = Histogram(
+            "ariacluster_commit_seconds",
+            "Time from a proposal of this node until it is applied here.",
+            buckets=COMMIT_BUCKETS_S,
+            registry=None,
+        )
+        self.lag = Histogram(
+            "ariacluster_loop_lag_seconds", "Delay of the event loop.", buckets=LAG_BUCKETS_S, registry=None
+        )
+        self.elections = _counter("elections", "Leader elections seen by this node.")
+        self.failures = _counter("attempts_failed", "Failed attempts by reason.", "reason")
+        self.finished = _counter("tasks_finished", "Finished tasks by state.", "state")
+        self.finished_bytes = _counter("finished_bytes", "Bytes of completed tasks.")
         self._last_leader: tuple[str | None, int] = (None, 0)  # with its term
         replica.watch(self._on_applied)
         replica.on_commit(self.commits.observe)
@@ -73,29 +62,116 @@ class Counters:
         status = self._replica.status
         if status is not None and status.leader is not None and self._last_leader != (status.leader, status.term):
             self._last_leader = (status.leader, status.term)
-            self.elections += 1
+            self.elections.inc()
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         for before, after in applied.changes if applied else ():
             if before is None or after is None:
                 continue
             if after.failures and (not before.failures or after.failures[-1] is not before.failures[-1]):
-                self.failures[after.failures[-1].kind.value] += 1
+                self.failures.labels(after.failures[-1].kind.value).inc()
             if before.state is not after.state:
-                if after.state in (TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED):
-                    self.finished[after.state.value] += 1
+                if after.state in FINAL:
+                    self.finished.labels(after.state.value).inc()
                 if after.state is TaskState.COMPLETED and after.result is not None:
-                    self.finished_bytes += after.result.total_bytes
+                    self.finished_bytes.inc(max(0, after.result.total_bytes))  # the log is untrusted input
+
+
+class NodeCollector(Collector):
+    """Read the current state. Cheap: nothing here iterates over all tasks."""
+
+    def __init__(self, services: Services, counters: Counters, hub: EventHub) -> None:
+        self._services = services
+        self._counters = counters
+        self._hub = hub
+
+    def collect(self) -> Iterator[Metric]:
+        yield from self._consensus()
+        yield from self._tasks()
+        yield from self._nodes()
+        yield from self._process()
+
+    def _consensus(self) -> Iterator[Metric]:
+        replica = self._services.replica
+        status = replica.status
+        leader = status.leader if status else None
+        yield _gauge("leader", "1 if this node leads the cluster.", status is not None and status.is_leader)
+        yield _gauge("has_leader", "1 while this node knows the leader.", leader is not None)
+        yield _gauge(
+            "has_quorum", "1 while a majority of the voters can be reached.", bool(status and status.has_quorum)
+        )
+        yield _gauge("ready", "1 while this node has caught up with the log.", replica.ready)
+        yield _gauge("term", "Current Raft term.", status.term if status else 0)
+        yield _gauge(
+            "applied_index", "Index of the last log entry applied by this node.", status.applied if status else 0
+        )
+        yield _gauge("voters", "Voters of the cluster.", len(status.voters) if status else 0)
+        yield _gauge("voters_missing", "Unreachable voters.", len(status.missing) if status else 0)
+        yield _gauge("members", "Members of the cluster.", len(replica.table.members))
+        followers = replica.consensus.followers() if status else []
+        yield _gauge("peers_connected", "On the leader: connected followers.", sum(f.connected for f in followers))
+        lag = max((follower.lag for follower in followers), default=0)
+        yield _gauge("peers_lag_entries", "On the leader: log entries that the slowest follower is missing.", lag)
+        yield from self._counters.elections.collect()
+        yield from self._counters.commits.collect()
+
+    def _tasks(self) -> Iterator[Metric]:
+        table = self._services.replica.table
+        tasks = GaugeMetricFamily("ariacluster_tasks", "Tasks by state.", labels=["state"])
+        for state in TaskState:
+            tasks.add_metric([state.value], len(table.by_state[state]))
+        yield tasks
+        assigned = GaugeMetricFamily("ariacluster_node_tasks", "Tasks assigned to the node.", labels=["node", "state"])
+        for member in table.members.values():
+            idle = table.idle_count(member.id)
+            assigned.add_metric([member.name, "queued"], idle)
+            assigned.add_metric([member.name, "downloading"], table.load_of(member.id) - idle)
+        yield assigned
+        yield from self._counters.failures.collect()
+        yield from self._counters.finished.collect()
+        yield from self._counters.finished_bytes.collect()
+
+    def _nodes(self) -> Iterator[Metric]:
+        """Metrics of all members. Only the leader has current values of other nodes."""
+        nodes = self._services.overview.nodes()
+        for name, help_text, field in (
+            ("online", "1 while the node is online.", None),
+            ("slots", "Maximum number of concurrent downloads.", "total_slots"),
+            ("download_bytes_per_second", "Total download speed.", "download_speed"),
+            ("upload_bytes_per_second", "Total upload speed.", "upload_speed"),
+            ("disk_free_bytes", "Free space on the disk of the download folder.", "disk_free"),
+            ("disk_total_bytes", "Size of the disk of the download folder.", "disk_total"),
+        ):
+            family = GaugeMetricFamily(f"ariacluster_node_{name}", help_text, labels=["node"])
+            for node in nodes:
+                family.add_metric([node.name], getattr(node, field) if field else node.status != "offline")
+            yield family
+
+    def _process(self) -> Iterator[Metric]:
+        me = self._services.local_node.member
+        info = GaugeMetricFamily("ariacluster_node_info", "This node.", labels=["id", "name", "version"])
+        info.add_metric([me.id, me.name, me.version], 1)
+        yield info
+        yield _gauge("event_subscribers", "Subscribers to this node's events.", self._hub.subscribers)
+        yield from self._counters.lag.collect()
+
+
+def _gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"ariacluster_{name}", help_text, value=float(value))
+
+
+def _counter(name: str, help_text: str, *labels: str) -> Counter:
+    return Counter(f"ariacluster_{name}", help_text, labels, registry=None)
 
 
 routes = Routes()
 
-SOURCES: web.AppKey[tuple[Counters, EventHub]] = web.AppKey("metric_sources")
+COLLECTOR = web.AppKey("metrics", NodeCollector)
 
 
 def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
     """Add the route to `app`. Counters run all the time; other values are read when they are requested."""
-    app[SOURCES] = counters, hub
+    app[COLLECTOR] = NodeCollector(app[SERVICES], counters, hub)
     app.add_routes(routes)
 
 
@@ -108,7 +184,5 @@ def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
 )
 async def metrics(request: web.Request) -> web.Response:
     check_query(request)
-    prometheus = await asyncio.to_thread(importlib.import_module, "ariacluster_node.api.prometheus")
-    accept = request.headers.get("Accept", "")
-    body, content_type = prometheus.render(accept, request.app[SERVICES], *request.app[SOURCES])
-    return web.Response(body=body, headers={"Content-Type": content_type})
+    encode, content_type = choose_encoder(request.headers.get("Accept", ""))
+    return web.Response(body=encode(request.app[COLLECTOR]), headers={"Content-Type": content_type})

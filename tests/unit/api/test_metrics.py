@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 
 from ariacluster.domain.member import StatusReport
 from ariacluster.domain.task import FailureKind, Result
-from ariacluster_node.api import metrics as room
+from ariacluster_node.api import metrics
 from ariacluster_node.api.limits import running_server
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
@@ -29,15 +29,15 @@ async def site() -> FakeSite:
 
 
 @pytest.fixture
-async def measures(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Counters]:
-    monkeypatch.setattr(room, "SAMPLE_INTERVAL_S", 0.001)
-    measures = site.nodes["m"].counters
-    async with background_tasks(measures.run()):
-        yield measures
+async def counters(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Counters]:
+    monkeypatch.setattr(metrics, "SAMPLE_INTERVAL_S", 0.001)
+    counters = site.nodes["m"].counters
+    async with background_tasks(counters.run()):
+        yield counters
 
 
 @pytest.fixture
-async def url(site: FakeSite, measures: Counters) -> AsyncIterator[str]:
+async def url(site: FakeSite, counters: Counters) -> AsyncIterator[str]:
     app = site.nodes["m"].create_app()
     with socket.create_server(("127.0.0.1", 0)) as taken:
         async with running_server(app, taken):
@@ -57,7 +57,7 @@ def read(families: Iterable[object]) -> dict[str, float]:
     }
 
 
-async def test_metric_values(site: FakeSite, measures: Counters, url: str) -> None:
+async def test_metric_values(site: FakeSite, counters: Counters, url: str) -> None:
     node = site.nodes["m"]
     await node.replica.propose([Submit(A, SPEC)])
     await site.commit(Submit(B, SPEC), Assign(A, 1, M, ""), Assign(B, 1, M, ""), Start(A, 1))
@@ -65,7 +65,7 @@ async def test_metric_values(site: FakeSite, measures: Counters, url: str) -> No
         Complete(A, 1, Result(total_bytes=70, file_count=1)), Fail(B, 1, FailureKind.ORIGIN, 22, "404", 0.5)
     )
     node.node_status.update(StatusReport(node=M, download_speed=5, disk_free=3, disk_total=9))
-    await until(lambda: measures.elections == 1)
+    await until(lambda: read(counters.elections.collect()) == {"ariacluster_elections_total": 1})
     status, kind, text = await get(f"{url}/metrics")
     assert (status, kind.split(";")[0]) == (200, "text/plain")
     known = read(plain(text))
@@ -78,6 +78,7 @@ async def test_metric_values(site: FakeSite, measures: Counters, url: str) -> No
     }.items():  # fmt: skip
         assert known[f"ariacluster_{name}"] == value, name
     assert known["ariacluster_applied_index"] > 0
+    assert "_created" not in text
     assert known["ariacluster_loop_lag_seconds_count"] > 0
 
 
