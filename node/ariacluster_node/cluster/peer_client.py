@@ -51,14 +51,22 @@ class ReportStream(Protocol):
         """
 
 
-class PeerResponse(Protocol):
+class PeerResponse:
     """Response of another node. Header names are case-insensitive."""
 
-    status: int
-    headers: Mapping[str, str]
+    def __init__(self, response: aiohttp.ClientResponse, api_address: str) -> None:
+        self.status = response.status
+        self.headers: Mapping[str, str] = response.headers
+        self._response = response
+        self._api_address = api_address
 
-    def blocks(self) -> AsyncIterator[bytes]:
+    async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body as it arrives. `Unavailable` if the connection is lost."""
+        try:
+            async for block in self._response.content.iter_any():
+                yield block
+        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            raise _no_answer(self._api_address, error) from None
 
 
 class FileRange(NamedTuple):
@@ -242,7 +250,7 @@ class HttpPeerClient:
     @asynccontextmanager
     async def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
-    ) -> AsyncIterator["HttpPeerResponse"]:
+    ) -> AsyncIterator[PeerResponse]:
         if self._session is None:
             raise Unavailable("node_error.stopping")
         try:
@@ -256,7 +264,7 @@ class HttpPeerClient:
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise _no_answer(api_address, error) from None
         async with response:
-            yield HttpPeerResponse(response, api_address)
+            yield PeerResponse(response, api_address)
 
     async def read_file(self, api_address: str, part: FileRange) -> bytes:
         if not (data := await self._get_range(api_address, routes.PEER_FILE, part, part.length)):
@@ -409,23 +417,6 @@ class HttpPeerClient:
             raise
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise _no_answer(api_address, error) from None
-
-
-class HttpPeerResponse:
-    """Implement `PeerResponse`."""
-
-    def __init__(self, response: aiohttp.ClientResponse, api_address: str) -> None:
-        self.status = response.status
-        self.headers: Mapping[str, str] = response.headers
-        self._response = response
-        self._api_address = api_address
-
-    async def blocks(self) -> AsyncIterator[bytes]:
-        try:
-            async for block in self._response.content.iter_any():
-                yield block
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise _no_answer(self._api_address, error) from None
 
 
 class HttpReportStream:
