@@ -34,8 +34,8 @@ DEFAULTS = ClusterSettings()
 class SettingsService:
     """The cluster settings. The settings of a single node are in its config file."""
 
-    def __init__(self, replica: Replica, secrets: CredentialStore) -> None:
-        self._secrets = secrets
+    def __init__(self, replica: Replica, credentials: CredentialStore) -> None:
+        self._credentials = credentials
         self._replica = replica
 
     def show(self) -> ClusterSettings:
@@ -47,29 +47,29 @@ class SettingsService:
         """Change the settings in the patch. Committed when this returns. Raises `InvalidInput`."""
 
         def command() -> UpdateSettings | None:
-            now = self._replica.table.settings
-            changed = _patched(now, patch, self._secrets)
+            current = self._replica.table.settings
+            changed = _patched(current, patch, self._credentials)
             members = self._replica.table.members.values()
-            if changed.deliver_to != now.deliver_to:
+            if changed.deliver_to != current.deliver_to:
                 delivery_rules.check_target(changed.deliver_to, members)
-            if changed.delivery_rules != now.delivery_rules:
+            if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
-            return None if changed == now else UpdateSettings(changed, settings_hash(now))
+            return None if changed == current else UpdateSettings(changed, settings_hash(current))
 
         await self._replica.change_current(command)
         return self.show()
 
 
-def _patched(settings: ClusterSettings, patch: SettingsPatch, secrets: CredentialStore) -> ClusterSettings:
+def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: CredentialStore) -> ClusterSettings:
     """Apply a patch. Missing fields stay as they are; null resets a field to its default."""
-    read: dict[str, Callable[[Any], Any]] = {
+    parsers: dict[str, Callable[[Any], Any]] = {
         "strategy": _strategy,
         "slow_mode": _slow_mode,
         "slow_hours": _slow_hours,
         "data_cap": _data_cap,
         "time_zone": _time_zone,
-        "notify": lambda text: _notify(text, settings.notify_targets, secrets),
+        "notify": lambda text: _notify(text, settings.notify_targets, credentials),
         "notify_on": _notify_on,
         "origin_limits": lambda limits: _merged(settings.origin_limits, limits),
     }
@@ -78,7 +78,9 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, secrets: Credentia
         if (value := getattr(patch, name)) is not msgspec.UNSET:
             if isinstance(value, str) and len(value) > MAX_TEXT_CHARS:
                 raise InvalidInput("input.long_text", n=MAX_TEXT_CHARS, field=name)
-            fields[name] = getattr(DEFAULTS, name) if value is None else read[name](value) if name in read else value
+            fields[name] = (
+                getattr(DEFAULTS, name) if value is None else parsers[name](value) if name in parsers else value
+            )
     changed = msgspec.structs.replace(settings, **fields)
     if changed.retry_delay > changed.max_retry_delay:
         raise InvalidInput(
@@ -121,12 +123,12 @@ def _time_zone(name: str) -> str:
     return name
 
 
-def _notify(text: str, known: list[str], secrets: CredentialStore) -> str:
+def _notify(text: str, known: list[str], credentials: CredentialStore) -> str:
     """Encrypt new targets, and keep those that are given as `show` returns them."""
     targets = {redact_target(target): target for target in known}
     for url in set(text.split()) - targets.keys():
         check_target(url)
-        targets[url] = secrets.encrypt_url(url)
+        targets[url] = credentials.encrypt_url(url)
     chosen = dict.fromkeys(targets[url] for url in text.split())
     if len(chosen) > MAX_TARGETS:
         raise InvalidInput("input.notify_many", n=MAX_TARGETS, field="notify")

@@ -79,14 +79,14 @@ def up(
         terminal.write("Looking for other nodes …\n")
     else:
         logs.configure(settings.log_level, "json" if settings.log_format == "json" else "text")
-    supervisor = SystemdNotifier()
+    systemd = SystemdNotifier()
 
     def on_stop() -> None:
         log.info("stopping")
-        supervisor.stopping()
+        systemd.stopping()
 
     try:
-        asyncio.run(lifecycle.run_until_signal(run_node(settings, supervisor), on_stop=on_stop))
+        asyncio.run(lifecycle.run_until_signal(run_node(settings, systemd), on_stop=on_stop))
         log.info("stopped")
     except StartFailed as error:
         if settings.log_format != "json":
@@ -95,9 +95,9 @@ def up(
         sys.exit(_exit_code(error))
 
 
-async def run_node(settings: Settings, supervisor: SystemdNotifier) -> None:
+async def run_node(settings: Settings, systemd: SystemdNotifier) -> None:
     """Run a node until cancelled. Raise `StartFailed` or `FatalError` once everything has been stopped."""
-    node = Node(settings, supervisor)
+    node = Node(settings, systemd)
     try:
         await node.start()
         await node.run()

@@ -48,16 +48,14 @@ from ariacluster_node.wiring import Adapters, Wiring
 log = structlog.get_logger()
 
 ANY_ADDRESS = ("0.0.0.0", "::")
-LOOPBACK_HOSTS = {"0.0.0.0": ["127.0.0.1"], "::": ["127.0.0.1", "[::1]"]}
-"""Where programs on this machine reach a node that listens on all addresses."""
 
 
 class Node:
     """Call `start`, then `run`, and always `stop`, even if `start` failed or was cancelled."""
 
-    def __init__(self, settings: Settings, supervisor: SystemdNotifier) -> None:
+    def __init__(self, settings: Settings, systemd: SystemdNotifier) -> None:
         self._settings = settings
-        self._supervisor = supervisor
+        self._systemd = systemd
         self._cleanup = contextlib.AsyncExitStack()
         self._clock = ClusterClock(SystemClock())
         self._failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -79,13 +77,13 @@ class Node:
         self._create_services()
         await self._start_api()
         await self._start_discovery()
-        self._supervisor.ready()
-        self._supervisor.status(f"looking for the cluster {self._settings.cluster!r}")
+        self._systemd.ready()
+        self._systemd.status(f"looking for the cluster {self._settings.cluster!r}")
         lifecycle.release_startup_memory()
 
     async def run(self) -> None:
         """Join or create a cluster and work in it until cancelled. Raise `FatalError` if the node cannot go on."""
-        services = [lifecycle.exit_if_loop_hangs, self._supervisor.run, *self._wiring.node_services()]
+        services = [lifecycle.exit_if_loop_hangs, self._systemd.run, *self._wiring.node_services()]
         async with lifecycle.background_tasks(self._run_in_clusters(), *map(lifecycle.keep_running, services)):
             # The web app stops first, so that the node still carries out what a user has just asked for.
             await (self._run_web_app(self._ui_socket) if self._ui_socket else asyncio.Event().wait())
@@ -154,7 +152,7 @@ class Node:
             return []
 
     def _open_consensus_socket(self) -> None:
-        """Anyone may connect to it: it reads nothing before they have proved that they know the cluster's key."""
+        """Anyone may connect, because Raft reads no message until the peer has proved that it knows the cluster's key."""
         self._consensus_socket = listening_sockets.listen(
             self._settings.bind, self._settings.consensus_port, "consensus"
         )
@@ -162,7 +160,7 @@ class Node:
     async def _start_downloader(self) -> None:
         settings = self._settings
         self._resolver = Resolver()
-        self._egress = EgressProxy(
+        self._egress_proxy = EgressProxy(
             self._resolver.addresses, allow_local=settings.allow_local, proxies=node_proxies(settings.proxy, os.environ)
         )
         self._downloader: Downloader = NoDownloader()
@@ -178,7 +176,7 @@ class Node:
                     check_certificate=settings.check_certificate,
                 ),
                 aria2c=settings.aria2c_path,
-                egress=self._egress,
+                egress=self._egress_proxy,
                 clock=self._clock,
             )
         await self._downloader.start()
@@ -198,10 +196,10 @@ class Node:
         self._origin_probe = HttpOriginProbe(
             self._clock,
             self._resolver,
-            allow_local=self._settings.allow_local,
-            tls=trusted(self._settings.ca_file) if self._settings.check_certificate else False,
-            behind_proxy=bool(self._settings.proxy),
-            proxies_for=self._egress.proxies_for,
+            allow_local=settings.allow_local,
+            tls=trusted(settings.ca_file) if settings.check_certificate else False,
+            behind_proxy=bool(settings.proxy),
+            proxies_for=self._egress_proxy.proxies_for,
         )
         for client in (self._peer_client, self._origin_probe):
             await client.start()
@@ -261,14 +259,14 @@ class Node:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         app = self._wiring.create_app(self._create_guard())
         await self._cleanup.enter_async_context(limits.running_server(app, *self._api_sockets))
-        self._cleanup.enter_context(local_nodes.registered(self._describe(), self._wiring.services.owner_token))
+        self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
 
     def _create_guard(self) -> RequestGuard:
         settings = self._settings
         api_socket, *rpc_sockets = self._api_sockets
         loopback = listens_on_loopback(api_socket)
         self._admission = Admission(settings.allow_network, loopback=loopback)
-        # The network decides where the node's name leads, so on loopback the owner has to list it.
+        # Anybody on the LAN can point the node's name to loopback (DNS rebinding), so there the owner has to list it.
         self._host_names = settings.allow_host if loopback else [self._name, *settings.allow_host]
         return RequestGuard(
             KnownHosts(self._host_names, loopback=loopback),
@@ -277,9 +275,9 @@ class Node:
             has_rpc_secret=bool(settings.rpc_secret),
         )
 
-    def _describe(self) -> RunningNode:
+    def _running_node(self) -> RunningNode:
         settings = self._settings
-        host = _local_hosts(self._bound_to)[0]
+        host = listening_sockets.local_hosts(self._bound_to)[0]
         return RunningNode(
             pid=os.getpid(),
             name=self._name,
@@ -297,7 +295,7 @@ class Node:
     async def _run_web_app(self, listener: socket.socket) -> None:
         settings = self._settings
         command = webapp_process.command(
-            urls=[f"http://{host}:{settings.port}" for host in _local_hosts(settings.bind)],
+            urls=[f"http://{host}:{settings.port}" for host in listening_sockets.local_hosts(settings.bind)],
             storage=str(settings.data_folder / "ui"),
             names=self._host_names,
             networks=settings.allow_network,
@@ -370,7 +368,7 @@ class Node:
         await self._wiring.local_node.register()
         await self._wiring.cluster_merge.import_state()
         await self._wiring.discovered.announce()
-        self._supervisor.status(f"up in cluster {self._settings.cluster!r}")
+        self._systemd.status(f"up in cluster {self._settings.cluster!r}")
         self._log_started()
 
     def _log_started(self) -> None:
@@ -400,11 +398,6 @@ def _neighbors(cluster: str) -> set[str]:
             if (settings := msgspec.convert(node.settings, Settings)).cluster == cluster:
                 found |= {host_port(settings.bind, port) for port in (settings.port, settings.consensus_port)}
     return found
-
-
-def _local_hosts(bind: str) -> list[str]:
-    """Return the hosts for URLs of this node on this machine."""
-    return LOOPBACK_HOSTS.get(bind, [f"[{bind}]" if ":" in bind else bind])
 
 
 def _check_cluster_name(saved: Membership | None, settings: Settings) -> None:

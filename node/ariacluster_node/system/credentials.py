@@ -125,10 +125,11 @@ def _split_at_fields(url: str) -> tuple[str, str]:
 def _login(url: str, change: NamedChange, owner: str, pattern: re.Pattern[str]) -> str:
     if (found := pattern.match(url)) is None:
         return url
-    user, colon, password = found[2].partition(":")
+    prefix, login = found.groups()
+    user, colon, password = login.partition(":")
     user = change(f"token of {owner}", user) if _is_token(user) else user
     password = change(f"password of {owner}", password) if colon else ""
-    return f"{found[1]}{user}{colon}{password}@{url[found.end() :]}"
+    return f"{prefix}{user}{colon}{password}@{url[found.end() :]}"
 
 
 def _tracker(url: str, change: NamedChange) -> str:

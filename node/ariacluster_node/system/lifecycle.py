@@ -10,7 +10,7 @@ import resource
 import select
 import signal
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 import structlog
@@ -36,9 +36,9 @@ T = TypeVar("T")
 def raise_file_limit() -> None:
     """Raise the limit of open files to `OPEN_FILES` if the system allows it. The default is often 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
-    if soft != resource.RLIM_INFINITY and soft < most:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(OPEN_FILES, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def release_startup_memory() -> None:
@@ -50,7 +50,7 @@ def release_startup_memory() -> None:
 
 
 @contextlib.contextmanager
-def _signals(stop: asyncio.Event) -> Any:
+def _signals(stop: asyncio.Event) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop.set)
@@ -135,13 +135,13 @@ async def exit_if_loop_hangs() -> None:
     loop, answered, ended = asyncio.get_running_loop(), threading.Event(), threading.Event()
 
     def watch() -> None:
-        silent = 0
+        silent_s = 0
         while not ended.wait(WATCHDOG_INTERVAL_S):
             signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
             # After Ctrl-S in the terminal, or behind a pager, the loop only waits until its log line is read.
             is_output_paused = not select.select([], [2], [], 0)[1]
-            silent = 0 if answered.is_set() or is_output_paused else silent + WATCHDOG_INTERVAL_S
-            if silent >= HANG_S:
+            silent_s = 0 if answered.is_set() or is_output_paused else silent_s + WATCHDOG_INTERVAL_S
+            if silent_s >= HANG_S:
                 os.write(2, b"The event loop hangs.\n")
                 faulthandler.dump_traceback(2)
                 os._exit(1)

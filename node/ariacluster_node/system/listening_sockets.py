@@ -14,6 +14,11 @@ from ariacluster_node.system.config import Settings
 
 log = structlog.get_logger()
 
+BACKLOG = 512
+"""Connections that may wait for `accept`, for example while the web app starts."""
+
+LOOPBACK_HOSTS = {"0.0.0.0": ["127.0.0.1"], "::": ["127.0.0.1", "[::1]"]}
+
 
 class PortInUse(StartFailed):
     """Another program listens on the port."""
@@ -29,10 +34,10 @@ def listen(bind: str, port: int, purpose: str) -> socket.socket:
     any_address = bind == "::"
     try:
         if any_address and not socket.has_dualstack_ipv6():
-            listener = socket.create_server(("0.0.0.0", port), backlog=512)
+            listener = socket.create_server(("0.0.0.0", port), backlog=BACKLOG)
         else:
             family = socket.AF_INET6 if ":" in bind else socket.AF_INET
-            listener = socket.create_server((bind, port), family=family, backlog=512, dualstack_ipv6=any_address)
+            listener = socket.create_server((bind, port), family=family, backlog=BACKLOG, dualstack_ipv6=any_address)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             raise PortInUse(
@@ -42,6 +47,11 @@ def listen(bind: str, port: int, purpose: str) -> socket.socket:
         raise StartFailed(f"Can't listen on {bind} port {port} ({purpose}): {error.strerror or error}.") from None
     listener.setblocking(False)
     return listener
+
+
+def local_hosts(bind: str) -> list[str]:
+    """Return the hosts for URLs with which programs on this machine reach a socket that listens on `bind`."""
+    return LOOPBACK_HOSTS.get(bind, [f"[{bind}]" if ":" in bind else bind])
 
 
 def _find_free_port(bind: str, candidates: Sequence[int], *, count: int = 1) -> int:

@@ -56,20 +56,7 @@ def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
     ]
     if form == "terminal":
         add_fields[2:] = [structlog.processors.TimeStamper(fmt="%H:%M:%S", utc=False)]
-    render: list[Processor] = (
-        [
-            # Local variables may contain keys and headers.
-            structlog.processors.ExceptionRenderer(ExceptionDictTransformer(show_locals=False)),
-            structlog.processors.JSONRenderer(),
-        ]
-        if form == "json"
-        else [structlog.processors.format_exc_info, _render_for_terminal]
-        if form == "terminal"
-        else [
-            structlog.processors.format_exc_info,
-            structlog.processors.LogfmtRenderer(key_order=["timestamp", "level", "event"], bool_as_flag=False),
-        ]
-    )
+    render = _renderers(form)
     structlog.configure(
         processors=[*add_fields, *render, _hide_secrets],
         wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
@@ -88,6 +75,15 @@ def configure(level: str, form: Literal["text", "json", "terminal"]) -> None:
     root.setLevel(level.upper())
     for name in QUIET:
         logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
+
+
+def _renderers(form: Literal["text", "json", "terminal"]) -> list[Processor]:
+    if form == "json":
+        # Local variables may contain keys and headers.
+        tracebacks = structlog.processors.ExceptionRenderer(ExceptionDictTransformer(show_locals=False))
+        return [tracebacks, structlog.processors.JSONRenderer()]
+    logfmt = structlog.processors.LogfmtRenderer(key_order=["timestamp", "level", "event"], bool_as_flag=False)
+    return [structlog.processors.format_exc_info, _render_for_terminal if form == "terminal" else logfmt]
 
 
 class _StderrLogger:
@@ -121,9 +117,9 @@ def printable(text: str) -> str:
 def _add_node_names(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
     for name_of in _node_names:
         for key in ("node", "peer"):
-            known = event.get(key)
-            if isinstance(known, str) and (name := name_of(known)) != known:
-                event[key], event[f"{key}_id"] = name, known
+            node_id = event.get(key)
+            if isinstance(node_id, str) and (name := name_of(node_id)) != node_id:
+                event[key], event[f"{key}_id"] = name, node_id
     return event
 
 

@@ -29,8 +29,8 @@ class Machine(Protocol):
 
 
 # Any remote address works (these are from RFC 5737 and RFC 3849): connecting a UDP socket only looks up the route.
-_REMOTE_ADDRESSES = ("203.0.113.1", 9)
-_FAR_AWAY_V6 = ("2001:db8::1", 9)
+_REMOTE_IPV4 = ("203.0.113.1", 9)
+_REMOTE_IPV6 = ("2001:db8::1", 9)
 
 _INTERFACES = Path("/sys/class/net")
 """Shows which interfaces are physical and which are virtual (bridges, tunnels)."""
@@ -85,35 +85,36 @@ def local_address(bind: str = "0.0.0.0") -> str:
     """
     families = [socket.AF_INET, socket.AF_INET6] if bind == "::" else [socket.AF_INET]
     for family in families:
-        if (address := _default_route_address(family)) is not None:
-            return address
-    return min(_interface_addresses(families), default=(0, 0, "", "127.0.0.1"))[-1]
+        if (routed := _default_route_address(family)) is not None:
+            return routed
+    *_, address = min(_interface_addresses(families), default=(0, 0, "", "127.0.0.1"))
+    return address
 
 
 def _default_route_address(family: int) -> str | None:
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.setblocking(False)
-            probe.connect(_REMOTE_ADDRESSES if family == socket.AF_INET else _FAR_AWAY_V6)
+            probe.connect(_REMOTE_IPV4 if family == socket.AF_INET else _REMOTE_IPV6)
             address = str(probe.getsockname()[0])
     except OSError:  # no default route, or no IPv6
         return None
-    # Other machines can use neither loopback nor a link-local address without its scope.
+    # Other machines can't use a link-local address without its scope.
     return None if ipaddress.ip_address(address.partition("%")[0]).is_link_local else address
 
 
 def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, str, str]]:
-    """Return the addresses of interfaces that are up, each with its sort key."""
+    """Yield the addresses of interfaces that are up, each as the last item of its sort key."""
     up = {name for name, stats in psutil.net_if_stats().items() if stats.isup}
     for name, addresses in psutil.net_if_addrs().items():
-        card = not (_INTERFACES / name / "device").exists()
+        is_virtual = not (_INTERFACES / name / "device").exists()
         for address in addresses:
             if name not in up or address.family not in families:
                 continue
-            known = ipaddress.ip_address(address.address.partition("%")[0])
-            if not known.is_loopback:
-                kind = 2 * known.is_link_local + (known.version == 6)
-                yield kind, card, name, str(address.address)
+            ip = ipaddress.ip_address(address.address.partition("%")[0])
+            if not ip.is_loopback:
+                rank = 2 * ip.is_link_local + (ip.version == 6)
+                yield rank, is_virtual, name, str(address.address)
 
 
 def host_name() -> str:

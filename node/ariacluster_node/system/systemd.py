@@ -11,8 +11,8 @@ import structlog
 log = structlog.get_logger()
 
 
-TICK = 2
-"""Watchdog notifications per timeout."""
+NOTIFICATIONS_PER_TIMEOUT = 2
+"""sd_watchdog_enabled(3) recommends a notification after half of the timeout."""
 
 
 class SystemdNotifier:
@@ -20,9 +20,9 @@ class SystemdNotifier:
 
     def __init__(self, environment: MutableMapping[str, str] = os.environ) -> None:
         self._socket_path = environment.pop("NOTIFY_SOCKET", "")
-        ours = environment.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        is_ours = environment.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         timeout_us = environment.pop("WATCHDOG_USEC", "")
-        self._watchdog_s = int(timeout_us) / 1_000_000 if ours and timeout_us.isdecimal() else 0.0
+        self._watchdog_s = int(timeout_us) / 1_000_000 if is_ours and timeout_us.isdecimal() else 0.0
 
     def ready(self) -> None:
         """Report that the API is up. The node may not have joined a cluster yet."""
@@ -39,15 +39,15 @@ class SystemdNotifier:
         """Send watchdog notifications until cancelled, if systemd expects them."""
         while self._socket_path and self._watchdog_s:
             self._notify("WATCHDOG=1")
-            await asyncio.sleep(self._watchdog_s / TICK)
+            await asyncio.sleep(self._watchdog_s / NOTIFICATIONS_PER_TIMEOUT)
 
-    def _notify(self, what: str) -> None:
+    def _notify(self, state: str) -> None:
         if not self._socket_path:
             return
         address = f"\0{self._socket_path[1:]}" if self._socket_path.startswith("@") else self._socket_path
         with contextlib.closing(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)) as sender:
             sender.setblocking(False)
             try:
-                sender.sendto(what.encode(), address)
+                sender.sendto(state.encode(), address)
             except OSError as error:  # not a reason to stop the node
-                log.debug("systemd notification failed", message=what, reason=str(error))
+                log.debug("systemd notification failed", message=state, reason=str(error))

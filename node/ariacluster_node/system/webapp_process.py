@@ -23,19 +23,19 @@ PACKAGE = "ariacluster_ui"
 IDLE_TIMEOUT_S = 60.0
 """The web app exits after this time without a visitor."""
 
-TAIL = 5
+LOGGED_LINES = 5
 """Number of its last lines to log when it fails."""
 
-MAX_LINE = 8192
+MAX_LINE_BYTES = 8192
 
 
 class RestartTimings(msgspec.Struct, frozen=True, kw_only=True):
-    """Seconds: first and longest restart delay, length of a stable run, and time to exit."""
+    """The restart delay doubles from `first_delay_s`, and starts there again after a run of `stable_run_s`."""
 
-    first: float = 1.0
-    longest: float = 60.0
-    steady: float = 60.0
-    end: float = 5.0
+    first_delay_s: float = 1.0
+    max_delay_s: float = 60.0
+    stable_run_s: float = 60.0
+    exit_timeout_s: float = 5.0
 
 
 class WebApp:
@@ -49,19 +49,19 @@ class WebApp:
     async def run(self) -> None:
         """Run until cancelled, and leave no process behind."""
         clock = asyncio.get_running_loop().time
-        pause = self._timings.first
+        pause = self._timings.first_delay_s
         while True:
             await self._wait_for_visitor()
             since = clock()
-            code, text = await self._run_process()
-            if clock() - since >= self._timings.steady:
-                pause = self._timings.first
+            code, output = await self._run_process()
+            if clock() - since >= self._timings.stable_run_s:
+                pause = self._timings.first_delay_s
             if code == 0:
                 log.info("web app stopped until the next visitor")
                 continue
-            log.warning("web app exited", code=code, output=text, next_try_in=pause)
+            log.warning("web app exited", code=code, output=output, next_try_in=pause)
             await asyncio.sleep(pause)
-            pause = min(self._timings.longest, pause * 2)
+            pause = min(self._timings.max_delay_s, pause * 2)
 
     async def _wait_for_visitor(self) -> None:
         loop, connected = asyncio.get_running_loop(), asyncio.Event()
@@ -76,33 +76,33 @@ class WebApp:
         try:
             process = await asyncio.create_subprocess_exec(
                 *self._command,
-                stdin=asyncio.subprocess.PIPE,  # it ends when this closes, so also when the node is killed
+                stdin=asyncio.subprocess.PIPE,  # the web app exits when this closes, so also if the node is killed
                 stdout=asyncio.subprocess.DEVNULL,
                 stderr=asyncio.subprocess.PIPE,
                 env=child_environment(),
                 pass_fds=[self._listener.fileno()],
-                process_group=0,  # Ctrl-C in a terminal is for the node, which ends it
+                process_group=0,  # only the node gets a terminal's Ctrl-C, and then stops the web app
             )
         except OSError as error:
             return None, error.strerror or str(error)
         log.info("web app started", pid=process.pid)
         assert process.stderr is not None
-        last: deque[str] = deque(maxlen=TAIL)
+        last: deque[str] = deque(maxlen=LOGGED_LINES)
         try:
             async for line in _lines(process.stderr):
                 last.append(line)
                 log.debug("web app", output=line)
             return await process.wait(), " ".join(last)
         finally:
-            await self._end(process)
+            await self._terminate(process)
 
-    async def _end(self, process: asyncio.subprocess.Process) -> None:
+    async def _terminate(self, process: asyncio.subprocess.Process) -> None:
         """Terminate the process, and kill it if that takes too long."""
         with contextlib.suppress(ProcessLookupError):
             if process.returncode is None:
                 process.terminate()
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(process.wait(), self._timings.end)
+                    await asyncio.wait_for(process.wait(), self._timings.exit_timeout_s)
             if process.returncode is None:
                 process.kill()
         await process.wait()
@@ -110,7 +110,7 @@ class WebApp:
 
 async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
     """Yield the lines of the stream, long ones in pieces."""
-    while text := await stream.read(MAX_LINE):
+    while text := await stream.read(MAX_LINE_BYTES):
         for line in text.decode(errors="replace").splitlines():
             if line.strip():
                 yield line.strip()

@@ -70,7 +70,7 @@ def test_local_address_is_one_of_ours() -> None:
 
 
 def test_without_a_route_an_interface_that_is_up_gives_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_REMOTE_ADDRESSES", ("255.255.255.255", 9))  # refused without SO_BROADCAST
+    monkeypatch.setattr(module, "_REMOTE_IPV4", ("255.255.255.255", 9))  # refused without SO_BROADCAST
     v4 = socket.AF_INET
     links = {"lo": Link(True), "eth0": Link(False), "eth1": Link(True)}
     addresses = {

@@ -15,7 +15,7 @@ from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.webapp_process import RestartTimings, WebApp, command
 from tests.support.processes import until
 
-SOON = RestartTimings(first=0.01, longest=0.05, end=5.0)
+SOON = RestartTimings(first_delay_s=0.01, max_delay_s=0.05)
 
 MARK = "open({file!r}, 'a').write(str(os.getpid()) + chr(10))"
 LIVE = "import os, sys; " + MARK + "; sys.stdin.read()"
