@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 from rich.text import Text
@@ -53,8 +53,9 @@ def summarize(findings: Sequence[Finding]) -> Text:
 app = program()
 
 
-@app.command(epilog="Example: ariacluster doctor --config /etc/ariacluster/node.toml")
-def doctor(
+@app.command("doctor", epilog="Example: ariacluster doctor --config /etc/ariacluster/node.toml")
+def check(
+    context: typer.Context,
     cluster: Annotated[str | None, typer.Option(help=config.help_text("cluster"))] = None,
     bind: Annotated[str | None, typer.Option(help=config.help_text("bind"), metavar="ADDRESS")] = None,
     port: Annotated[int | None, typer.Option(help=config.help_text("port"))] = None,
@@ -76,18 +77,8 @@ def doctor(
     starting the node. This takes about five seconds and changes nothing. The exit code is 1 if
     there are problems, but 0 if there are only warnings.
     """
-    flags: dict[str, Any] = {
-        "cluster": cluster,
-        "bind": bind,
-        "port": port,
-        "peer_port": peer_port,
-        "data": data,
-        "dir": dir,
-        "join": join or None,
-        "mdns": mdns,
-        "witness": witness,
-        "aria2c": aria2c,
-    }
+    flags = context.params | {"join": join or None}
+    del flags["config_file"], flags["output"]
     logs.configure("error", "text")  # warnings of the adapters are reported as findings
     try:
         code = asyncio.run(_run(Doctor(flags, config_file), Output(output)))
@@ -100,10 +91,10 @@ def doctor(
     raise typer.Exit(code)
 
 
-async def _run(checks: Doctor, output: Output) -> int:
+async def _run(doctor: Doctor, output: Output) -> int:
     findings: list[Finding] = []
     with _progress(output) as on_progress:
-        async for finding in checks.findings(on_progress):
+        async for finding in doctor.findings(on_progress):
             findings.append(finding)
             if output.for_people:
                 output.lines(format_finding(finding, output.width))
@@ -114,7 +105,7 @@ async def _run(checks: Doctor, output: Output) -> int:
     elif output.kind is OutputFormat.JSON:
         output.document(findings)
     code = ExitCode.FAILED if has_problem(findings) else ExitCode.DONE
-    if checks.timed_out:
+    if doctor.timed_out:
         # Python would wait at exit for a thread that hangs in a system call.
         sys.stdout.flush()
         os._exit(code)
@@ -122,7 +113,7 @@ async def _run(checks: Doctor, output: Output) -> int:
 
 
 @contextlib.contextmanager
-def _progress(output: Output) -> Iterator[Any]:
+def _progress(output: Output) -> Iterator[Callable[[str], None]]:
     """Show the current step with a spinner on a terminal."""
     if not output.live:
         yield lambda step: None

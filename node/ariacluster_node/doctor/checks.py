@@ -5,18 +5,17 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
-from ariacluster.domain.member import host_port
 from ariacluster_node.doctor import local, multicast, nodes
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
 from ariacluster_node.doctor.local import DataFolder, Folder
 from ariacluster_node.doctor.multicast import MulticastResult
-from ariacluster_node.doctor.nodes import MemberFields, NodeApi, NodeResponse, ProbeResult
+from ariacluster_node.doctor.nodes import NodeApi, NodeResponse, ProbeResult
 from ariacluster_node.system import config, listening_sockets
 from ariacluster_node.system.config import ENVIRONMENT, NOT_SETTINGS, Settings
 
@@ -26,8 +25,6 @@ SETTINGS = "settings"
 
 CHECK_TIMEOUT_S = 4.0
 """Time limit of one check. Listening for multicast takes 3 s; the other nodes are asked after that."""
-
-_LOOPBACK = {"::": "127.0.0.1", "0.0.0.0": "127.0.0.1"}
 
 
 def load_settings(
@@ -72,6 +69,22 @@ def _find_running(flags: Mapping[str, Any]) -> tuple[local_nodes.RunningNode, Se
     return None
 
 
+class _OwnNode(NamedTuple):
+    """The node of this machine. `response` is None if it doesn't run."""
+
+    api_address: str
+    data: DataFolder
+    response: NodeResponse | None
+
+    @property
+    def running_id(self) -> str | None:
+        return self.response.status.node.id if self.response else None
+
+    @property
+    def id(self) -> str:
+        return self.running_id or self.data.node_id
+
+
 class Doctor:
     """Run the checks once. `timed_out` is set if one did not end in time; a thread may still hang in it."""
 
@@ -84,14 +97,12 @@ class Doctor:
         """Yield each finding as soon as it is known. `on_progress` gets the name of each step."""
         settings = self.settings
         yield self._settings_finding
-        api_address = host_port(_LOOPBACK.get(settings.bind, settings.bind), settings.port)
+        api_address = f"{listening_sockets.local_hosts(settings.bind)[0]}:{settings.port}"
         async with NodeApi() as api:
+            # All inspections start at once, because listening for multicast alone takes three seconds.
             own_response = self._start(local.PORTS, _own_response(api, api_address), None)
-            data_task = self._start(
-                local.DATA,
-                local.inspect_data(settings.data_folder),
-                DataFolder(folder=Folder(path=settings.data_folder)),
-            )
+            unknown = DataFolder(folder=Folder(path=settings.data_folder))
+            data_task = self._start(local.DATA, local.inspect_data(settings.data_folder), unknown)
             worker_task = asyncio.create_task(self._check_worker(data_task))
             ports_task = self._start(local.PORTS, local.inspect_ports(settings), [])
             multicast_task = asyncio.create_task(self._listen())
@@ -103,46 +114,35 @@ class Doctor:
             for finding in await worker_task:
                 yield finding
             response, ports = await own_response, await ports_task
-            running_id = response.status.node.id if response else None
-            if ports:
-                for finding in self._evaluate(local.PORTS, lambda: local.evaluate_ports(ports, data, running_id)):
-                    yield finding
+            own = _OwnNode(api_address, data, response)
+            for finding in self._check_ports(own, ports):
+                yield finding
 
             if settings.mdns and not multicast_task.done():
                 on_progress("Listening for other nodes")
             result = await multicast_task
-            own_id = running_id or data.node_id
-            if settings.mdns:
-                for finding in self._evaluate(
-                    multicast.CHECK, lambda: _evaluate_multicast(result, settings, own_id, response is not None)
-                ):
-                    yield finding
-            else:
-                yield skipped(multicast.CHECK, "Skipped: mDNS is turned off. The node finds others only with --join.")
+            for finding in self._evaluate(multicast.CHECK, lambda: _evaluate_multicast(result, settings, own)):
+                yield finding
 
             on_progress("Asking the other nodes")
-            members: list[MemberFields] = []
-            if response:
-                members = await self._inspect(nodes.CHECK, api.members(api_address), [])
-            discovered = [
-                node
-                for node in multicast.other_nodes(result.announcements, own_id)
-                if node.cluster_name == settings.cluster
-            ]
-            known = nodes.known_nodes(own_id, discovered, members, data.membership, settings.join)
-            probes: list[ProbeResult] = []
-            if known:
-                probes = await self._inspect(nodes.CHECK, nodes.probe_nodes(api, known), [])
-            for finding in self._evaluate(nodes.CHECK, lambda: _evaluate_nodes(probes, result, response, own_id)):
+            for finding in await self._check_nodes(api, own, result):
                 yield finding
-            if response is not None:
-                status = response.status
-                for finding in self._evaluate(nodes.CLUSTER, lambda: nodes.evaluate_cluster(status)):
-                    yield finding
-            else:
-                yield skipped(nodes.CLUSTER, f"Skipped: no node answers at {api_address}.")
-        for finding in self._failures:
+        for finding in [*self._evaluate(nodes.CLUSTER, lambda: _evaluate_cluster(own)), *self._failures]:
             yield finding
+
+    def _check_ports(self, own: _OwnNode, ports: list[local.Port]) -> list[Finding]:
+        if not ports:  # the inspection has failed
+            return []
+        return self._evaluate(local.PORTS, lambda: local.evaluate_ports(ports, own.data, own.running_id))
+
+    async def _check_nodes(self, api: NodeApi, own: _OwnNode, result: MulticastResult) -> list[Finding]:
+        """Probe the other nodes of the cluster, from all sources that know some."""
+        members = await self._inspect(nodes.CHECK, api.members(own.api_address), []) if own.response else []
+        announced = multicast.other_nodes(result.announcements, own.id)
+        discovered = [node for node in announced if node.cluster_name == self.settings.cluster]
+        known = nodes.known_nodes(own.id, discovered, members, own.data.membership, self.settings.join)
+        probes = await self._inspect(nodes.CHECK, nodes.probe_nodes(api, known), [])
+        return self._evaluate(nodes.CHECK, lambda: _evaluate_nodes(probes, result, own))
 
     async def _listen(self) -> MulticastResult:
         if not self.settings.mdns:
@@ -208,20 +208,26 @@ async def _own_response(api: NodeApi, api_address: str) -> NodeResponse | None:
         return None
 
 
-def _evaluate_multicast(result: MulticastResult, settings: Settings, own_id: str, is_running: bool) -> list[Finding]:
+def _evaluate_multicast(result: MulticastResult, settings: Settings, own: _OwnNode) -> list[Finding]:
+    if not settings.mdns:
+        return [skipped(multicast.CHECK, "Skipped: mDNS is turned off. The node finds others only with --join.")]
     own_addresses = {str(interface.ip) for interface in result.own_interfaces}
     return [
         *multicast.evaluate_interfaces(result),
-        *multicast.evaluate_discovery(result, settings.cluster, own_id),
-        *multicast.evaluate_ids(result.announcements, own_id, own_addresses, is_running),
+        *multicast.evaluate_discovery(result, settings.cluster, own.id),
+        *multicast.evaluate_ids(result.announcements, own.id, own_addresses, own.response is not None),
     ]
 
 
-def _evaluate_nodes(
-    probes: list[ProbeResult], result: MulticastResult, own_response: NodeResponse | None, own_id: str
-) -> list[Finding]:
+def _evaluate_cluster(own: _OwnNode) -> list[Finding]:
+    if own.response is None:
+        return [skipped(nodes.CLUSTER, f"Skipped: no node answers at {own.api_address}.")]
+    return nodes.evaluate_cluster(own.response.status)
+
+
+def _evaluate_nodes(probes: list[ProbeResult], result: MulticastResult, own: _OwnNode) -> list[Finding]:
     responses = {
-        probe.name: probe.response for probe in probes if probe.response and probe.response.status.node.id != own_id
+        probe.name: probe.response for probe in probes if probe.response and probe.response.status.node.id != own.id
     }
     reached = [
         (probe.response.status.node.id, probe.name, probe.node.api_address.rpartition(":")[0].strip("[]"))
@@ -233,6 +239,6 @@ def _evaluate_nodes(
     return [
         *multicast.evaluate_directions(result, reached),
         *nodes.evaluate_reachability(probes),
-        *nodes.evaluate_versions(versions, own_response.status.version if own_response else None),
+        *nodes.evaluate_versions(versions, own.response.status.version if own.response else None),
         *nodes.evaluate_clocks(offsets),
     ]

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import errno
 import fcntl
 import os
 import shutil
@@ -121,12 +120,17 @@ class Folder(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
+class Lock(msgspec.Struct, frozen=True):
+    """The lock of a running node on its data folder. `pid` is None if it is unknown."""
+
+    pid: int | None
+
+
 class DataFolder(msgspec.Struct, frozen=True, kw_only=True):
-    """`lock_pid`: the process that has locked the folder, 0 if its pid is unknown, None if there is no lock.
-    `damage`: the error with which a node would refuse to start."""
+    """`damage`: the error with which a node would refuse to start."""
 
     folder: Folder
-    lock_pid: int | None = None
+    lock: Lock | None = None
     node_id: str = ""
     membership: Membership | None = None
     damage: str = ""
@@ -148,19 +152,19 @@ async def inspect_data(path: Path) -> DataFolder:
     folder = await asyncio.to_thread(_inspect_folder, path)
     if not folder.exists or not folder.is_folder or folder.error:
         return DataFolder(folder=folder)
-    state, node_id, membership = NodeState(path), "", None
+    node_state, node_id, membership = NodeState(path), "", None
     try:
-        lock_pid = await asyncio.to_thread(_lock_pid, path / "node.lock")
+        lock = await asyncio.to_thread(_inspect_lock, path / "node.lock")
         if await asyncio.to_thread((path / "identity.json").exists):  # identity() would create the file
-            node_id = await state.identity()
-        membership = await state.membership()
-        await state.check_log(membership)
+            node_id = await node_state.identity()
+        membership = await node_state.membership()
+        await node_state.check_log(membership)
     except StartFailed as error:
         return DataFolder(folder=folder, node_id=node_id, membership=membership, damage=error.detail)
     except OSError as error:
         reason = f"{error.strerror or error} ({error.filename})"
         return DataFolder(folder=msgspec.structs.replace(folder, error=reason), node_id=node_id)
-    return DataFolder(folder=folder, lock_pid=lock_pid, node_id=node_id, membership=membership)
+    return DataFolder(folder=folder, lock=lock, node_id=node_id, membership=membership)
 
 
 def evaluate_data(data: DataFolder, cluster: str) -> list[Finding]:
@@ -189,8 +193,8 @@ def evaluate_data(data: DataFolder, cluster: str) -> list[Finding]:
         state = "belongs to no cluster yet"
     else:
         state = "will be created at the first start"
-    if data.lock_pid is not None:
-        state += f"; a running node uses it (pid {data.lock_pid})" if data.lock_pid else "; a running node uses it"
+    if data.lock is not None:
+        state += f"; a running node uses it (pid {data.lock.pid})" if data.lock.pid else "; a running node uses it"
     if folder.free < MIN_FREE:
         return [
             warning(
@@ -314,8 +318,8 @@ def _is_abandoned(staging: Path) -> bool:
     return bool(changes) and max(changes) < time.time() - ABANDONED_DAYS * 86400
 
 
-def _lock_pid(path: Path) -> int | None:
-    """Return the pid of the process that has locked the file, as in `DataFolder`. Takes a shared lock for a moment."""
+def _inspect_lock(path: Path) -> Lock | None:
+    """Return the lock on the file, None if there is none. Takes a shared lock for a moment."""
     try:
         lock = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -324,7 +328,7 @@ def _lock_pid(path: Path) -> int | None:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         text = os.pread(lock, 20, 0)
-        return int(text) if text.isdigit() else 0
+        return Lock(int(text) if text.isdigit() else None)
     finally:
         os.close(lock)
     return None
@@ -359,15 +363,16 @@ async def inspect_ports(settings: Settings) -> list[Port]:
 def evaluate_ports(ports: list[Port], data: DataFolder, running_id: str | None) -> list[Finding]:
     """`running_id`: the id of the node that answers at this machine's API port, None if none does."""
     is_own = running_id is not None and running_id == data.node_id
-    other_pid = None if running_id is None or is_own else ports[0].pid
+    api_port = ports[0]
+    other_pid = None if running_id is None or is_own else api_port.pid
     findings = [_evaluate_port(port, data, is_own, other_pid is not None and port.pid == other_pid) for port in ports]
     if running_id is not None and not is_own:
         findings[0] = warning(
             PORTS,
-            f"Port {ports[0].number} ({ports[0].purpose}) is used by a node with another data folder than {data.folder.path}.",
+            f"Port {api_port.number} ({api_port.purpose}) is used by a node with another data folder than {data.folder.path}.",
             "To check that node, pass its --data. To run a second node on this machine, choose another --port.",
         )
-    elif is_own and data.lock_pid is None:
+    elif is_own and data.lock is None:
         findings.append(
             problem(
                 PORTS,
@@ -375,12 +380,12 @@ def evaluate_ports(ports: list[Port], data: DataFolder, running_id: str | None) 
                 "Never start a node with the copy: each node needs its own id. Pass the right --data to this command.",
             )
         )
-    if data.lock_pid is not None and not is_own:
-        pid = f" (pid {data.lock_pid})" if data.lock_pid else ""
+    if data.lock is not None and not is_own:
+        pid = f" (pid {data.lock.pid})" if data.lock.pid else ""
         findings.append(
             warning(
                 PORTS,
-                f"A node with this data folder is running{pid}, but does not answer at port {ports[0].number}.",
+                f"A node with this data folder is running{pid}, but does not answer at port {api_port.number}.",
                 "Pass the options that it was started with (--port, --bind, --config). If they are right, it hangs: check "
                 "its log.",
             )
@@ -395,7 +400,7 @@ def _evaluate_port(port: Port, data: DataFolder, is_own: bool, is_other_node: bo
         return problem(PORTS, port.error, "Set --bind to an address of this machine, and use ports from 1024 up.")
     if not port.in_use:
         return ok(PORTS, f"{name} is free.")
-    if is_own if port.pid is None or not data.lock_pid else port.pid == data.lock_pid:
+    if port.pid == data.lock.pid if port.pid and data.lock and data.lock.pid else is_own:
         return ok(PORTS, f"{name} is used by the running node.")
     if is_other_node:
         return warning(PORTS, f"{name} is used by the same node.", f"Choose another with {port.option} NUMBER.")
@@ -410,12 +415,11 @@ def _inspect_port(bind: str, number: int, purpose: str, option: str) -> Port:
     port = Port(number=number, purpose=purpose, option=option)
     try:
         listening_sockets.listen(bind, number, purpose).close()
-    except StartFailed as error:
-        # Raised "from None", which hides the OSError in tracebacks but keeps it as the context.
-        if getattr(error.__context__, "errno", None) != errno.EADDRINUSE:
-            return msgspec.structs.replace(port, error=error.detail)
+    except listening_sockets.PortInUse:
         pid, program = _find_listener(number)
         return msgspec.structs.replace(port, in_use=True, pid=pid, program=program)
+    except StartFailed as error:
+        return msgspec.structs.replace(port, error=error.detail)
     return port
 
 

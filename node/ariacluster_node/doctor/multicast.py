@@ -29,7 +29,7 @@ ROUND_S = 1.5
 (RFC 6762 section 6)."""
 
 _HOPS = 255
-_MAX_PACKET = 9000
+_MAX_PACKET_BYTES = 9000
 _MAX_ANNOUNCEMENTS = 2000
 """Limits memory in a packet flood. A LAN has far fewer in three seconds."""
 
@@ -137,7 +137,7 @@ class _Listener:
     def _reader(self, sock: socket.socket, interface: Interface, unicast: bool) -> Callable[[], None]:
         def read() -> None:
             with contextlib.suppress(OSError):
-                self._handle_packet(*sock.recvfrom(_MAX_PACKET), interface, unicast)
+                self._handle_packet(*sock.recvfrom(_MAX_PACKET_BYTES), interface, unicast)
 
         return read
 
@@ -210,9 +210,8 @@ def _open_sockets(interface: Interface, stack: contextlib.ExitStack) -> _Sockets
         for name, value in options.items():
             sock.setsockopt(level, name, value)
     unicast.bind(own)
-    multicast.bind(
-        group
-    )  # the group's address: bound to all addresses, it would take unicast packets from the node or avahi
+    # Bound to all addresses instead of the group's, it would take unicast packets away from the node or avahi.
+    multicast.bind(group)
     multicast.setsockopt(level, join, membership)
     return _Sockets(interface, unicast, multicast)
 
@@ -334,9 +333,8 @@ def evaluate_directions(result: MulticastResult, reached: Collection[tuple[str, 
             continue
         incoming = any(not a.unicast for a in received)
         # Our firewall may drop unicast answers. A node that announces itself after each of our queries has received them, too.
-        outgoing = any(a.unicast for a in received) or {a.round for a in received if not a.unicast} == set(
-            range(ROUNDS)
-        )
+        rounds = {a.round for a in received if not a.unicast}
+        outgoing = any(a.unicast for a in received) or rounds == set(range(ROUNDS))
         if incoming and outgoing:
             working.append(name)
         elif outgoing:

@@ -29,7 +29,7 @@ TIMEOUT_S = 2.0
 REFUSED = "refuses the connection"
 """The machine answers, but nothing listens on the port."""
 
-_MAX_RESPONSE = 4 * 1024 * 1024
+_MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 
 _DATE_RESOLUTION_S = 1.0
 """The Date header has whole seconds only (RFC 9110 section 5.6.7)."""
@@ -97,7 +97,7 @@ class NodeApi:
         """Return the body and the Date header."""
         try:
             async with self._session.get(f"http://{api_address}{path}", allow_redirects=False) as response:
-                body = await response.content.read(_MAX_RESPONSE)
+                body = await response.content.read(_MAX_RESPONSE_BYTES)
                 if response.status != 200:
                     raise Unavailable(f"answers with HTTP status {response.status}")
                 return body, response.headers.get("Date", "")
@@ -231,19 +231,17 @@ def known_nodes(
 async def probe_nodes(api: NodeApi, nodes: Iterable[KnownNode]) -> list[ProbeResult]:
     """Connect to the API port and the Raft port of all nodes at once."""
 
-    async def probe_api(node: KnownNode) -> NodeResponse | str:
+    async def probe_api(node: KnownNode) -> ProbeResult:
         try:
-            return await api.status(node.api_address)
+            return ProbeResult(node=node, response=await api.status(node.api_address))
         except Unavailable as error:
-            return error.detail
+            return ProbeResult(node=node, api_error=error.detail)
 
     async def probe(node: KnownNode) -> ProbeResult:
-        response, raft_error = await asyncio.gather(
-            probe_api(node), check_connection(node.raft_address) if node.raft_address else asyncio.sleep(0, "")
-        )
-        if isinstance(response, str):
-            return ProbeResult(node=node, api_error=response, raft_error=raft_error)
-        return ProbeResult(node=node, response=response, raft_error=raft_error)
+        if not node.raft_address:
+            return await probe_api(node)
+        result, raft_error = await asyncio.gather(probe_api(node), check_connection(node.raft_address))
+        return msgspec.structs.replace(result, raft_error=raft_error)
 
     return list(await asyncio.gather(*(probe(node) for node in nodes)))
 
@@ -316,7 +314,7 @@ def evaluate_clocks(offsets: Mapping[str, float]) -> list[Finding]:
     """`offsets`: seconds that the clock of each node is ahead of ours, by name."""
     wrong = {name: offset for name, offset in offsets.items() if abs(offset) > MAX_CLOCK_OFFSET_S}
     if not wrong:
-        return [ok(CLOCKS, "The clocks agree within 2 seconds.")] if offsets else []
+        return [ok(CLOCKS, f"The clocks agree within {MAX_CLOCK_OFFSET_S:g} seconds.")] if offsets else []
     consequence = "Times and retries will be wrong, and certificates may be refused."
     advice = "Turn on time synchronization on {}: timedatectl set-ntp true"
     middle = median(offsets.values())

@@ -22,7 +22,7 @@ from ariacluster_node.cluster.mdns.service_info import SERVICE, entry_name, host
 from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.doctor import __main__, checks, local, multicast, nodes
 from ariacluster_node.doctor.finding import Finding, has_problem, join_names
-from ariacluster_node.doctor.local import Aria2, DataFolder, DownloadFolder, Folder, Port
+from ariacluster_node.doctor.local import Aria2, DataFolder, DownloadFolder, Folder, Lock, Port
 from ariacluster_node.doctor.multicast import Announcement, MulticastResult, SendResult, parse_announcements
 from ariacluster_node.doctor.nodes import (
     REFUSED,
@@ -104,14 +104,14 @@ def test_unusable_data_folder_is_reported(data: DataFolder, state: str, texts: l
 
 
 def test_data_folder_in_use_names_the_process_and_hides_the_key() -> None:
-    [finding] = local.evaluate_data(data_folder(membership=MEMBERSHIP, lock_pid=4711), "home")
+    [finding] = local.evaluate_data(data_folder(membership=MEMBERSHIP, lock=Lock(4711)), "home")
     assert finding.state == "ok" and "'home'" in finding.message and "pid 4711" in finding.message
     assert "aa" not in finding.message.replace("data", "")
 
 
 async def test_inspecting_a_data_folder_creates_nothing(tmp_path: Path) -> None:
     data = await local.inspect_data(tmp_path / "none" / "data")
-    assert not data.folder.exists and data.folder.writable and data.lock_pid is None
+    assert not data.folder.exists and data.folder.writable and data.lock is None
     (tmp_path / "data").mkdir()
     data = await local.inspect_data(tmp_path / "data")
     assert data.folder.exists and data.node_id == ""
@@ -124,10 +124,10 @@ async def test_inspecting_a_locked_data_folder_keeps_the_lock(tmp_path: Path) ->
     node_id = await state.identity()
     await state.save_membership(MEMBERSHIP)
     data = await local.inspect_data(tmp_path)
-    assert (data.lock_pid, data.node_id, data.membership) == (os.getpid(), node_id, MEMBERSHIP)
-    assert (await local.inspect_data(tmp_path)).lock_pid == os.getpid()
+    assert (data.lock, data.node_id, data.membership) == (Lock(os.getpid()), node_id, MEMBERSHIP)
+    assert (await local.inspect_data(tmp_path)).lock == Lock(os.getpid())
     await state.unlock()
-    assert (await local.inspect_data(tmp_path)).lock_pid is None
+    assert (await local.inspect_data(tmp_path)).lock is None
     await state.record_log(MEMBERSHIP.cluster_id)
     assert "log of this node" in (await local.inspect_data(tmp_path)).damage
 
@@ -228,7 +228,7 @@ def test_free_ports_are_ok() -> None:
 
 @pytest.mark.parametrize("pid", [7, None])
 def test_ports_of_the_running_node_are_ok(pid: int | None) -> None:
-    findings = local.evaluate_ports([in_use(API, pid), in_use(RAFT, pid)], data_folder(lock_pid=7, node_id=ME), ME)
+    findings = local.evaluate_ports([in_use(API, pid), in_use(RAFT, pid)], data_folder(lock=Lock(7), node_id=ME), ME)
     assert [finding.state for finding in findings] == ["ok", "ok"], findings
     assert "used by the running node" in findings[1].message
 
@@ -249,7 +249,7 @@ def test_ports_used_by_another_node_on_this_machine_are_a_warning() -> None:
 
 
 def test_running_node_that_does_not_answer_is_a_warning() -> None:
-    data = data_folder(lock_pid=7, node_id=ME)
+    data = data_folder(lock=Lock(7), node_id=ME)
     assert_finding(local.evaluate_ports([API, RAFT], data, None), "warning", "pid 7", "--port")
 
 
