@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.torrent import TorrentFile
 from ariacluster.domain.url_parser import fields, split
-from ariacluster.messages import message
 
 ALLOWED = frozenset(
     {
@@ -108,7 +107,7 @@ def parse_ranges(text: str) -> list[range]:
         match = _RANGE.fullmatch(part)
         first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
         if not 1 <= first <= last <= MAX_FILE_NUMBER:
-            raise _invalid(message("input.file_numbers", most=MAX_FILE_NUMBER))
+            raise InvalidInput("input.file_numbers", most=MAX_FILE_NUMBER, field=f"options.{SELECT_FILE}")
         found.append(range(first - 1, last))
     disjoint: list[range] = []
     for files in sorted(found, key=lambda files: files.start):
@@ -165,7 +164,7 @@ def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
         return sum(lengths)
     wanted = parse_ranges(options[SELECT_FILE])
     if max(files.stop for files in wanted) > len(lengths):
-        raise _invalid(message("input.file_count", n=len(lengths)))
+        raise InvalidInput("input.file_count", n=len(lengths), field=f"options.{SELECT_FILE}")
     if any(name in options for name in METALINK_FILTERS):
         return sum(lengths)
     return sum(sum(lengths[files.start : files.stop]) for files in wanted)
@@ -185,7 +184,3 @@ def may_seed(options: Mapping[str, str]) -> bool:
 def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> bool:
     """Return whether both option sets select the same files."""
     return all(options.get(name) == others.get(name) for name in (SELECT_FILE, *METALINK_FILTERS))
-
-
-def _invalid(detail: str) -> InvalidInput:
-    return InvalidInput(detail, field=f"options.{SELECT_FILE}")

@@ -16,7 +16,8 @@ MAX_ERROR_CHARS = 300
 class AriaClusterError(Exception):
     """An error that a user or a client must see: `Conflict("file_error.changed", name=name)`.
 
-    The arguments are a code from `lang/en.json` with its values, or a finished message that is passed on.
+    The arguments are a code from `lang/en.json` with its values, or a finished message that is passed on. Only the
+    terminal has no language: `StartFailed`, `FatalError` and the errors of `cli` and `doctor` take an English sentence.
 
     `code` is stable and meant for programs, `status` is the HTTP status. Each client shows `message` in its user's
     language; `detail` is the same in English. `field`: dotted path of the invalid input, if any. `task`: id of the task

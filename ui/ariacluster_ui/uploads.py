@@ -62,7 +62,7 @@ class Uploads:
         """Raises `InvalidInput` if it has expired."""
         upload = self._uploads.get(token)
         if upload is None:
-            raise InvalidInput(t("upload.expired"), field="files")
+            raise InvalidInput("upload.expired", field="files")
         return upload
 
     def discard(self, token: str) -> None:
@@ -83,7 +83,7 @@ class Uploads:
 
 
 def too_large() -> PayloadTooLarge:
-    return PayloadTooLarge(t("upload.too_large", n=MAX_DOCUMENT // 2**20))
+    return PayloadTooLarge("upload.too_large", n=MAX_DOCUMENT // 2**20)
 
 
 def to_base64(data: bytes) -> str:
@@ -98,7 +98,7 @@ def _parse(data: bytes) -> Upload:
         choice = tuple(files) if 1 < len(files) <= MAX_CHOICE else ()
         return Upload("torrent", torrent.name, torrent.size, data, expires, choice)
     if not data.lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n").startswith(b"<"):
-        raise InvalidInput(t("upload.unknown_type"), field="files")
+        raise InvalidInput("upload.unknown_type", field="files")
     metalink = read_metalink(data)
     name, others = metalink.files[0].name, len(metalink.files) - 1
     return Upload("metalink", f"{name} + {t('more', n=others)}" if others else name, metalink.size, data, expires)

@@ -253,8 +253,8 @@ async def _wait_for_rpc(process: asyncio.subprocess.Process, port: int, secret: 
             return opening.result()
         if exited.done():
             first_line = await asyncio.to_thread(_first_line, error_file)
-            raise Unavailable(first_line or f"it ended at once with code {process.returncode} (is its port taken?).")
-        raise Unavailable(f"it did not answer within {_START_TIMEOUT_S:.0f} s.")
+            raise Unavailable(first_line) if first_line else Unavailable("engine.start_exit", code=process.returncode)
+        raise Unavailable("engine.start_timeout", seconds=round(_START_TIMEOUT_S))
     finally:
         opening.cancel()
         exited.cancel()
@@ -266,7 +266,7 @@ async def _connect(port: int, secret: str) -> Rpc:
         try:
             return await Rpc.open(port, secret)
         except Refused:
-            raise Unavailable(f"another program answers on its port {port}.") from None
+            raise Unavailable("engine.start_port", port=str(port)) from None
         except Unavailable:
             await asyncio.sleep(_CONNECT_RETRY_S)
 

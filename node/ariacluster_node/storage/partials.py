@@ -13,6 +13,7 @@ import structlog
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import split_path
+from ariacluster.messages import message
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.storage.safe_paths import list_tree, real_folder, sync_path
 
@@ -41,7 +42,7 @@ def needed(data: bytes) -> tuple[int, int]:
         return _parsed(data)
     except (struct.error, ValueError) as error:
         why = "it is cut short" if isinstance(error, struct.error) else str(error)
-        raise Unavailable(f"The control file is not usable: {why}. The download starts over.") from None
+        raise Unavailable("partial.control_file", reason=why) from None
 
 
 def completed_bytes(data: Path) -> int:
@@ -159,18 +160,18 @@ def single(data: Path | None) -> str | None:
 def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
     """Read a range of `file`. Raises `Unavailable` unless it is a regular file below `data` with the expected size."""
     if not 0 <= length <= MAX_READ or offset < 0 or offset + length > file.size:
-        raise Unavailable(f"{file.path} has no such bytes; ask for at most {MAX_READ} of them.")
+        raise Unavailable("partial.read_range", path=file.path, most=str(MAX_READ))
     path = below(data, file.path)
     with _Opened(path) as opened:
         if opened.size != file.size:
-            raise Unavailable(f"{file.path} has changed its length; request the file list again.")
+            raise Unavailable("partial.changed", path=file.path)
         parts: list[bytes] = []
         while length > 0 and (part := os.pread(opened.number, length, offset)):
             parts.append(part)
             offset += len(part)
             length -= len(part)
     if length:
-        raise Unavailable(f"{file.path} is shorter than expected; request the file list again.")
+        raise Unavailable("partial.short", path=file.path)
     return b"".join(parts)
 
 
@@ -179,12 +180,12 @@ def below(data: Path, path: str) -> Path:
     try:
         parts = split_path(path)
     except InvalidInput as error:
-        raise Unavailable(error.detail) from None
+        raise Unavailable(error.message) from None
     here = data
     for part in parts[:-1]:
         here = here / part
         if not real_folder(here):
-            raise Unavailable(f"{path} is not there.")
+            raise Unavailable("partial.missing", path=path)
     return here / parts[-1]
 
 
@@ -195,12 +196,12 @@ class _Opened:
         try:
             self.number = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         except FileNotFoundError:
-            raise Unavailable(f"{path.name} is not there.") from None
+            raise Unavailable("partial.missing", path=path.name) from None
         found = os.fstat(self.number)
         self.size = found.st_size
         if not stat.S_ISREG(found.st_mode):
             os.close(self.number)
-            raise Unavailable(f"{path.name} is not a plain file.")
+            raise Unavailable("partial.not_a_file", path=path.name)
 
     def __enter__(self) -> "_Opened":
         return self
@@ -227,9 +228,7 @@ def fits(held: bytes, size: int | None) -> None:
     """Raise `Unavailable` if the control file is invalid or needs more than `size` bytes (None for several files)."""
     total, reach = needed(held)
     if size is not None and not reach <= size <= total:
-        raise Unavailable(
-            f"The control file claims {reach} of {total} bytes and the file has {size}. The download starts over."
-        )
+        raise Unavailable("partial.control_mismatch", reach=str(reach), total=str(total), size=str(size))
 
 
 def _file(data: Path, path: str) -> PartialFile:
@@ -300,7 +299,7 @@ class PartialWriter:
         """Create sparse files of the full size."""
         room = os.statvfs(self._folder)
         if room.f_bavail * room.f_frsize < self._partial.length:
-            raise Unavailable(f"{self._partial.length} bytes are needed, and the disk has no room for them.")
+            raise Unavailable("partial.no_room", size=str(self._partial.length))
         (self._folder / INCOMING).mkdir()
         for file in self._partial.files:
             place = self._places[file.path]
@@ -313,7 +312,7 @@ class PartialWriter:
 
     def write(self, file: PartialFile, offset: int, data: bytes) -> None:
         if self._files.get(file.path) != file or offset < 0 or offset + len(data) > file.size:
-            raise Unavailable(f"This range is outside of {file.path}.")
+            raise Unavailable("partial.write_range", path=file.path)
         with self._lock:
             self._check_open()
             fd = os.open(self._places[file.path], os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -329,16 +328,16 @@ class PartialWriter:
     def finish(self, partial: Partial) -> None:
         """Verify and sync the data, then move the control files into place."""
         if partial != self._partial:
-            raise Unavailable("Another transfer is in progress; start again.")
+            raise Unavailable("partial.other_transfer")
         with self._lock:
             self._check_open()
             for file in self._partial.files:
                 if not all(
                     _covers(self._received[file.path], start, start + length) for start, length in file.segments
                 ):
-                    raise Unavailable(f"{file.path} is incomplete.")
+                    raise Unavailable("partial.incomplete", path=file.path)
                 if self._places[file.path].lstat().st_size != file.size:
-                    raise Unavailable(f"{file.path} has the wrong length.")
+                    raise Unavailable("partial.wrong_length", path=file.path)
             for file in self._controls:
                 single = self._files.get(file.path.removesuffix(SUFFIX))
                 fits(self._places[file.path].read_bytes(), single.size if single else None)
@@ -362,30 +361,30 @@ class PartialWriter:
 
     def _check_open(self) -> None:
         if self._ended:
-            raise Unavailable("Nothing is being received for this task any more.")
+            raise Unavailable("partial.ended")
 
 
 def check(partial: Partial) -> None:
     """Raise `InvalidInput` if another node's manifest has unsafe paths, inconsistent sizes or files that can't be resumed."""
     if not 0 < len(partial.files) <= MAX_FILES:
-        raise _invalid(f"there are {len(partial.files)} files")
+        raise _invalid(message("partial.file_count", count=str(len(partial.files))))
     controls = controls_of(partial)
     paths: set[str] = set()
     above: set[str] = set()
     for file in partial.files:
         parts = split_path(file.path)
         if file.path in paths:
-            raise _invalid(f"{file.path!r} is there twice")
+            raise _invalid(message("partial.twice", path=repr(file.path)))
         paths.add(file.path)
         tops = ["/".join(parts[: n + 1]) for n in range(len(parts))]
         above.update(tops[:-1])
         if file.path not in controls and not any(top + SUFFIX in controls for top in tops):
-            raise _invalid(f"{file.path!r} has no control file with it")
+            raise _invalid(message("partial.no_control_file", path=repr(file.path)))
         _check_lengths(file, MAX_BYTES if file.path in controls else MAX_SIZE)
     if clash := above & paths:
-        raise _invalid(f"{min(clash)!r} is a file and a folder")
+        raise _invalid(message("partial.file_and_folder", path=repr(min(clash))))
     if controls == paths:
-        raise _invalid("there is no file but control files")
+        raise _invalid("partial.only_control_files")
 
 
 def controls_of(partial: Partial) -> set[str]:
@@ -400,16 +399,17 @@ def controls_of(partial: Partial) -> set[str]:
 
 def _check_lengths(file: PartialFile, longest: int) -> None:
     if not 0 <= file.size <= longest or len(file.segments) > MAX_SEGMENTS:
-        raise _invalid(f"{file.path!r} has {file.size} bytes in {len(file.segments)} segments")
+        size, count = str(file.size), str(len(file.segments))
+        raise _invalid(message("partial.too_large", path=repr(file.path), size=size, count=count))
     end = 0
     for start, length in file.segments:
         if start < end or length <= 0 or start + length > file.size:
-            raise _invalid(f"the segments of {file.path!r} do not fit its length")
+            raise _invalid(message("partial.segments", path=repr(file.path)))
         end = start + length
 
 
 def _invalid(why: str) -> InvalidInput:
-    return InvalidInput(f"The other node's partial download is invalid: {why}.", field="files")
+    return InvalidInput("partial.invalid", reason=why, field="files")
 
 
 def _folders(data: Path, path: str) -> list[Path]:

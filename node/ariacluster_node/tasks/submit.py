@@ -27,7 +27,6 @@ from ariacluster.domain.errors import (
     by_code,
 )
 from ariacluster.domain.task import FINAL, Task, TaskSpec, spec_hash, spec_size
-from ariacluster.messages import message
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch
@@ -199,8 +198,8 @@ class Submissions:
                 submits.append(self._command(task_id, spec, create, key))
             except AriaClusterError as error:
                 if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
-                    reason = message("request.many_problems", problem=problem_of(error).detail)
-                    raise PayloadTooLarge(reason, field=field) from None
+                    detail = problem_of(error).detail
+                    raise PayloadTooLarge("request.many_problems", problem=detail, field=field) from None
                 results.append(BatchItem(problem=problem_of(error), line=line))
                 continue
             room -= spec_size(spec)

@@ -156,7 +156,7 @@ class _Transfer:
             async with asyncio.timeout(STALL_TIMEOUT_S) as timeout:
                 await run_all(*(self._fetch_blocks(blocks, timeout) for _ in range(BLOCKS_IN_FLIGHT)))
         except TimeoutError:
-            raise Unavailable(f"The other node sent no data for {STALL_TIMEOUT_S:.0f} s.") from None
+            raise Unavailable("handoff.stalled", seconds=round(STALL_TIMEOUT_S)) from None
         await self._folders.finish_receiving(self._task.id, partial)
 
     async def _fetch_listing(self) -> Partial:
@@ -180,7 +180,7 @@ class _Transfer:
         """Return the current API address of the node that has the data."""
         member = self._replica.table.members.get(self._task.holder or "")
         if member is None or member.lost_since:
-            raise NotFound("The node that has the partial download has left the cluster.")
+            raise NotFound("handoff.node_left")
         return member.api_address
 
     async def _fetch_blocks(self, blocks: "_Blocks", timeout: asyncio.Timeout) -> None:
@@ -261,7 +261,7 @@ class HandoffSource:
         partial = await self._folders.describe_partial(task_id)
         self._check(task_id, attempt)  # the task may have changed meanwhile
         if partial is None or not all(_is_encodable(file.path) for file in partial.files):
-            raise NotFound(f"This node has no partial download of task {task_id}.")
+            raise NotFound("handoff.no_partial", id=task_id)
         self._known[task_id, attempt] = {file.path: file for file in partial.files}
         self._known.move_to_end((task_id, attempt))
         while len(self._known) > CACHE_SIZE:
@@ -277,12 +277,9 @@ class HandoffSource:
             await self.describe_partial(task_id, attempt)
         file = self._known[task_id, attempt].get(path)
         if file is None:
-            raise NotFound(f"This node has no such file of task {task_id}.")
+            raise NotFound("handoff.no_file", id=task_id)
         if offset < 0 or not 0 < length <= MAX_BLOCK or offset + length > file.size:
-            raise InvalidInput(
-                f"A block must have 1 to {MAX_BLOCK} bytes and lie within the file ({file.size} bytes).",
-                field="length",
-            )
+            raise InvalidInput("handoff.block", most=str(MAX_BLOCK), size=str(file.size), field="length")
         data = await self._folders.read(task_id, file, offset, length)
         self._check(task_id, attempt)  # otherwise the file may have changed during the read
         return data
@@ -292,13 +289,13 @@ class HandoffSource:
         them."""
         row = self._replica.table.tasks.get(task_id)
         if row is None and task_id in self._replica.table.removed_ids:
-            raise NotFound(f"Task {task_id} was removed.")
+            raise NotFound("handoff.removed", id=task_id)
         if row is None or row.attempt < attempt:
-            raise NotReady("This node does not know that attempt yet. Try again.")
+            raise NotReady("handoff.unknown_attempt")
         if row.attempt != attempt or row.holder != self._replica.node_id:
-            raise NotFound(f"This node has no data for attempt {attempt} of task {task_id}.")
+            raise NotFound("handoff.no_data", attempt=str(attempt), id=task_id)
         if self._writes(task_id):
-            raise NotReady("aria2 on this node has not released the files yet. Try again.")
+            raise NotReady("handoff.in_use")
 
 
 def _is_encodable(path: str) -> bool:

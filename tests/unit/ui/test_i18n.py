@@ -84,7 +84,7 @@ def test_every_message_in_the_code_exists_with_its_values() -> None:
     """As a call with its values, of `message` or of an error, and as a plain string where there are no values."""
     shown = keys_in_code([*PYTHON, *SCRIPTS])[0]
     groups = {key.partition(".")[0] for key in ENGLISH} - {key.partition(".")[0] for key in shown}
-    for path in NODE:
+    for path in [*NODE, *PYTHON]:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and node.args and isinstance(node.args[0], ast.Constant):
                 called, code = getattr(node.func, "id", ""), str(node.args[0].value)
@@ -149,23 +149,15 @@ def test_no_text_is_hard_coded_in_a_module(path: Path) -> None:
     assert sentences(path) - allowed - markup - start_errors == set()
 
 
-def test_errors_have_no_hard_coded_text() -> None:
-    """Except those that only appear in a terminal or in the log, which are English."""
-    terminal_only = (errors.StartFailed, errors.FatalError)
-    untranslated = re.compile(r"/(cli|doctor|mdns|raft/store)/|/(aria2/process|storage/partials|handoff|config)\.py")
-    names = {"Refusal", "NotReached", "LineError", "_invalid"} | {
-        name for name, cls in vars(errors).items() if isinstance(cls, type) and not issubclass(cls, terminal_only)
-    }
-    found = [
-        f"{path.name}: {part.value!r}"
-        for path in NODE
-        if not untranslated.search(str(path))
-        for call in ast.walk(ast.parse(path.read_text()))
-        if isinstance(call, ast.Call) and getattr(call.func, "id", "") in names
-        for part in ast.walk(call)
-        if isinstance(part, ast.Constant) and re.search("[a-z]{2} | [a-z]{2}", str(part.value))
-    ]
-    assert found == []
+def test_errors_are_raised_with_a_code_and_its_values() -> None:
+    """See `AriaClusterError`: neither an English sentence nor a nested call of `message` or `t`."""
+    names = (ERRORS | {"Refusal", "LineError", "_invalid"}) - {"StartFailed", "ConfigError", "FatalError"}
+    for path in [path for path in [*NODE, *PYTHON] if not re.search(r"/(cli/|doctor/|config\.py)", str(path))]:
+        for call in ast.walk(ast.parse(path.read_text())):
+            if isinstance(call, ast.Call) and (name := getattr(call.func, "id", "")) in names:
+                strings = "\n".join(str(part.value) for part in ast.walk(call) if isinstance(part, ast.Constant))
+                assert not re.search("[a-z]{2} | [a-z]{2}", strings), (path.name, call.lineno)
+                assert name not in ERRORS or not ast.unparse(call.args[0]).startswith(("message(", "t(")), path.name
 
 
 class TestMessages:

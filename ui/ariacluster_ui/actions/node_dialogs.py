@@ -104,14 +104,14 @@ def parse_limits(values: dict[str, Any], node: NodeResource) -> NodePatch:
     if not slots:
         changes["slots"] = None
     elif not slots.isdecimal() or not 1 <= int(slots) <= 1000:
-        raise InvalidInput(t("limits.slots_invalid"), field="slots")
+        raise InvalidInput("limits.slots_invalid", field="slots")
     elif int(slots) != node.total_slots:
         changes["slots"] = int(slots)
     for name, before in (("download_limit", node.download_limit), ("upload_limit", node.upload_limit)):
         text = str(values.get(name, "")).strip()
         limit = units.parse_size(text) if text else 0
         if limit is None:
-            raise InvalidInput(t("limits.speed_invalid", text=text), field=name)
+            raise InvalidInput("limits.speed_invalid", text=text, field=name)
         if limit != before:
             changes[name] = limit
     return msgspec.convert(changes, NodePatch)

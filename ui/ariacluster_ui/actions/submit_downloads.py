@@ -44,9 +44,9 @@ class AddDialog:
     async def _add(self, form: dict[str, Any]) -> None:
         text, tokens = str(form.get("text", "")), [str(token) for token in form.get("files", [])]
         if len(text) > MAX_TEXT:
-            raise InvalidInput(t("add.too_long"), field="text")
+            raise InvalidInput("add.too_long", field="text")
         if not text.strip() and not tokens:
-            raise InvalidInput(t("add.nothing"), field="text")
+            raise InvalidInput("add.nothing", field="text")
         options = parse_options(form.get("values", {}), force=bool(form.get("force")))
         client, key = self._layout.store.client, str(form.get("key", "")) or None
         added: list[str] = []
@@ -110,4 +110,4 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
     try:
         return msgspec.convert(options, TaskCreate)
     except msgspec.ValidationError as error:
-        raise InvalidInput(t("settings.invalid", reason=str(error))) from None
+        raise InvalidInput("settings.invalid", reason=str(error)) from None

@@ -100,7 +100,7 @@ class TaskDialogs(TaskActions):
         async def submit(values: dict[str, Any]) -> None:
             links = str(values.get("url", "")).split()
             if not links:
-                raise InvalidInput(t("task.relink.missing"), field="url")
+                raise InvalidInput("task.relink.missing", field="url")
             header = str(values.get("headers", "")).strip()
             relinking = self._layout.store.client.relink(task.id, links, headers=[header] if header else None)
             await self._finish(relinking, t("task.relink.done", name=task.name))
@@ -142,7 +142,7 @@ class TaskDialogs(TaskActions):
 
         async def submit(values: dict[str, Any]) -> None:
             if not (numbers := [int(number) for number in values.get("files", [])]):
-                raise InvalidInput(t("task.choose_files.none"), field="files")
+                raise InvalidInput("task.choose_files.none", field="files")
             patch = TaskPatch(options={SELECT_FILE: format_ranges(numbers) if len(numbers) < len(files) else None})
             await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
 
@@ -223,7 +223,7 @@ def parse_tags(text: str, field: str) -> dict[str, str]:
     for part in filter(None, (part.strip() for part in text.replace("\n", ",").split(","))):
         key, equals, value = (half.strip() for half in part.partition("="))
         if not key or not equals:
-            raise InvalidInput(t("tags.invalid", text=part), field=field)
+            raise InvalidInput("tags.invalid", text=part, field=field)
         tags[key] = value
     return tags
 
@@ -264,5 +264,5 @@ def parse_common_changes(values: dict[str, Any]) -> TaskPatch:
 
 def _parse_number(text: str, field: str) -> int:
     if not text.isdecimal():
-        raise InvalidInput(t("settings.number_invalid", text=text), field=field)
+        raise InvalidInput("settings.number_invalid", text=text, field=field)
     return int(text)

@@ -9,7 +9,6 @@ from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_ui.i18n import t
 
 STRATEGIES = [strategy.value for strategy in Strategy]
 DEFAULTS = ClusterSettings()
@@ -46,8 +45,9 @@ def parse_form(values: Mapping[str, Any], before: ClusterSettings) -> SettingsPa
         return msgspec.convert(changes, SettingsPatch)
     except msgspec.ValidationError as error:
         reason, _, field = str(error).partition(" - at `$.")
-        text = t("settings.invalid", reason=reason.replace("`", ""))
-        raise InvalidInput(text, field=field.rstrip("`") or None) from None
+        raise InvalidInput(
+            "settings.invalid", reason=reason.replace("`", ""), field=field.rstrip("`") or None
+        ) from None
 
 
 def _parse_limits(pairs: Any, before: Mapping[str, int]) -> dict[str, int | None]:
@@ -58,32 +58,32 @@ def _parse_limits(pairs: Any, before: Mapping[str, int]) -> dict[str, int | None
         if not server and not limit:
             continue
         if not server:
-            raise InvalidInput(t("settings.server_missing"), field="origin_limits")
+            raise InvalidInput("settings.server_missing", field="origin_limits")
         limits[server] = _parse_number("origin_limits", limit)
     return limits
 
 
 def _parse_number(field: str, text: str) -> int:
     if not text.isdecimal() or len(text) > 9:
-        raise InvalidInput(t("settings.number_invalid", text=text), field=field)
+        raise InvalidInput("settings.number_invalid", text=text, field=field)
     return int(text)
 
 
 def _parse_size(field: str, text: str) -> int:
     if (size := units.parse_size(text)) is None:
-        raise InvalidInput(t("settings.size_invalid", text=text), field=field)
+        raise InvalidInput("settings.size_invalid", text=text, field=field)
     return size
 
 
 def _parse_speed(field: str, text: str) -> int:
     if (speed := units.parse_size(text)) is None:
-        raise InvalidInput(t("limits.speed_invalid", text=text), field=field)
+        raise InvalidInput("limits.speed_invalid", text=text, field=field)
     return speed
 
 
 def _parse_duration(field: str, text: str) -> float:
     if (seconds := units.parse_duration(text)) is None:
-        raise InvalidInput(t("settings.duration_invalid", text=text), field=field)
+        raise InvalidInput("settings.duration_invalid", text=text, field=field)
     return seconds
 
 

@@ -6,7 +6,6 @@ from typing import Any
 
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_ui.i18n import t
 from ariacluster_ui.presenters.settings import PARSERS
 
 LIMITS = ("max-download-limit", "max-upload-limit", "seed-ratio", "seed-time")
@@ -39,5 +38,5 @@ def _parse(name: str, text: str) -> str:
     if name != "seed-ratio":
         return str(PARSERS["speed"](name, text))
     if not _NUMBER.fullmatch(ratio := text.replace(",", ".")):
-        raise InvalidInput(t("option.ratio_invalid", text=text), field=name)
+        raise InvalidInput("option.ratio_invalid", text=text, field=name)
     return ratio

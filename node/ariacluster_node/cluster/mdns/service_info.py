@@ -76,9 +76,7 @@ def to_txt(own: NodeInfo) -> dict[str, bytes]:
         txt["recovered"] = own.recovered_from
     encoded = {key: value.encode() for key, value in txt.items()}
     if from_txt(entry_name(own.node_id), {k.encode(): v for k, v in encoded.items()}, own.port, own.address) is None:
-        raise InvalidInput(
-            "The node's id, name, cluster, port or version cannot be announced: too long or unprintable."
-        )
+        raise InvalidInput("cluster.not_announced")
     return encoded
 
 
