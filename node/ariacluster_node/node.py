@@ -27,8 +27,8 @@ from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Resolver, trusted
 from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.notification_sender import AppriseSender
 from ariacluster_node.raft.consensus import PySyncObjConsensus
@@ -96,19 +96,19 @@ class Node:
 
     async def _open_data_folder(self) -> None:
         settings = self._settings = await asyncio.to_thread(listening_sockets.choose_ports, self._settings)
-        self._node_state = NodeState(settings.data_folder)
-        await self._node_state.lock()
-        self._cleanup.push_async_callback(self._node_state.unlock)
-        self._node_id = await self._node_state.identity()
+        self._data_folder = DataFolder(settings.data_folder)
+        await self._data_folder.lock()
+        self._cleanup.push_async_callback(self._data_folder.unlock)
+        self._node_id = await self._data_folder.identity()
         self._name = settings.name or host_name()
         logs.bind(on=self._name, on_id=self._node_id)
         log.info(
             "starting", version=__version__, data=str(settings.data_folder), downloads=str(settings.download_folder)
         )
-        self._saved_membership = await self._node_state.membership()
+        self._saved_membership = await self._data_folder.membership()
         _check_cluster_name(self._saved_membership, settings)
-        await self._node_state.check_log(self._saved_membership)
-        self._saved_permissions = await self._node_state.permissions()
+        await self._data_folder.check_log(self._saved_membership)
+        self._saved_permissions = await self._data_folder.permissions()
 
     async def _open_download_folder(self) -> None:
         settings = self._settings
@@ -235,7 +235,7 @@ class Node:
             downloader=self._downloader,
             storage=self._storage,
             published_files=PublishedFiles(settings.download_folder, self._node_id, self._file_list),
-            node_state=self._node_state,
+            data_folder=self._data_folder,
             peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
             discovery=ZeroconfDiscovery(settings.bind) if settings.mdns else None,
@@ -305,8 +305,8 @@ class Node:
     async def _run_in_clusters(self) -> None:
         """Work in one cluster after the other: clusters can merge."""
         membership = await lifecycle.keep_running(self._wiring.bootstrap.run)
-        await self._node_state.tidy(membership.cluster_id)
-        self._wiring.replica.import_done = await self._node_state.pending_import(membership.cluster_id) is None
+        await self._data_folder.tidy(membership.cluster_id)
+        self._wiring.replica.import_done = await self._data_folder.pending_import(membership.cluster_id) is None
         while True:
             await self._wiring.cluster_merge.switch_to(await self._run_in_cluster())
 
@@ -343,7 +343,7 @@ class Node:
             key=self._peer_client.key,
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
             bootstrap=self._wiring.local_node.creates_log,
-            folder=self._node_state.log_folder(membership.cluster_id),
+            folder=self._data_folder.log_folder(membership.cluster_id),
             on_failure=self._fail,
             admission=self._admission,
             peers=self._peer_addresses,

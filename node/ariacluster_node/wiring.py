@@ -31,15 +31,15 @@ from ariacluster_node.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.aria2_rpc.notifications import Notifier
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.data_folder import DataFolder, Permission
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
-from ariacluster_node.cluster.lost_members import LostNodeMonitor
+from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
-from ariacluster_node.cluster.node_state import NodeState, Permission
+from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatusTable
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterManager
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
@@ -62,9 +62,9 @@ from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_addresses import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.bulk_actions import Bulk
-from ariacluster_node.tasks.forwarding import Forwarder
-from ariacluster_node.tasks.owner_links import OwnerLinks
+from ariacluster_node.tasks.bulk_actions import BulkActions
+from ariacluster_node.tasks.live_details import LiveDetails
+from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.uploads import Documents
@@ -90,7 +90,7 @@ class Adapters:
     downloader: Downloader
     storage: DownloadStorage
     published_files: PublishedFiles
-    node_state: NodeState
+    data_folder: DataFolder
     peer_client: PeerClient
     peer_addresses: PeerAddresses
     discovery: Discovery | None
@@ -103,7 +103,7 @@ class Adapters:
     current_address: Callable[[], Awaitable[str]] | None
     """None if the node listens on one fixed address."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
-    """See `OwnerLinks`."""
+    """See `LocalhostLinks`."""
 
 
 class Wiring:
@@ -166,7 +166,7 @@ class Wiring:
     def create_worker(self) -> Worker:
         """Return a worker that knows nothing about aria2 and the staging folders yet."""
         replica, adapters, storage = self.replica, self.adapters, self.adapters.storage
-        local_servers, now = self.owner_links.servers_of, asyncio.get_running_loop().time
+        local_servers, now = self.localhost_links.servers_of, asyncio.get_running_loop().time
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
         context = WorkerContext(
             replica=replica,
@@ -193,7 +193,7 @@ class Wiring:
             membership,
             replica,
             self.discovered,
-            adapters.node_state,
+            adapters.data_folder,
             current_address=adapters.current_address,
             invited=bool(settings.join),
         )
@@ -206,7 +206,7 @@ class Wiring:
             invited_by=tuple(settings.join),
         )
         self.cluster_merge = ClusterMerge(
-            self.local_node, replica, self.discovered, self.bootstrap, adapters.node_state, clock, self.credentials
+            self.local_node, replica, self.discovered, self.bootstrap, adapters.data_folder, clock, self.credentials
         )
         self.voter_manager = VoterManager(replica, clock)
         self.lost_node_monitor = LostNodeMonitor(
@@ -217,14 +217,14 @@ class Wiring:
     def _create_task_services(self, permissions: dict[str, Permission]) -> None:
         """Create the services that check, download and report tasks."""
         settings, adapters, replica, clock = self.settings, self.adapters, self.replica, self.adapters.clock
-        self.owner_links = OwnerLinks(
+        self.localhost_links = LocalhostLinks(
             replica,
             self.me,
             self.credentials,
             permissions,
-            save=adapters.node_state.save_permissions,
+            save=adapters.data_folder.save_permissions,
             lookup=adapters.lookup,
-            names=KnownHosts(settings.allow_host),
+            known_hosts=KnownHosts(settings.allow_host),
         )
         self.document_folder = DocumentFolder(settings.data_folder / "documents")
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
@@ -250,11 +250,11 @@ class Wiring:
         local_node, node_status, peer_client = self.local_node, self.node_status, adapters.peer_client
         history = HistoryService(replica)
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
-        owner_links = None if self.settings.allow_local or self.settings.witness else self.owner_links
-        self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, owner_links)
+        localhost_links = None if self.settings.allow_local or self.settings.witness else self.localhost_links
+        self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, localhost_links)
         self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
         task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
-        self.overview = Overview(
+        self.cluster_status = ClusterStatus(
             replica, node_status, node_actions, local_node, self.cluster_merge, self.discovered, clock
         )
         self.services = Services(
@@ -262,7 +262,7 @@ class Wiring:
             owner_token=secrets.token_hex(32),
             tasks=task_actions,
             node_actions=node_actions,
-            overview=self.overview,
+            cluster_status=self.cluster_status,
             replica=replica,
             local_node=local_node,
             cluster_merge=self.cluster_merge,
@@ -273,14 +273,15 @@ class Wiring:
             history=history,
             task_query=task_query,
             submissions=self.submissions,
-            bulk_actions=Bulk(replica, task_query, task_actions, node_actions),
-            forwarder=Forwarder(
-                replica, local_node, node_actions, task_actions, self.copy_downloader, peer_client, self.documents
-            ),
+            bulk_actions=BulkActions(replica, task_query, task_actions, node_actions),
+            live_details=LiveDetails(replica, task_actions, self.copy_downloader, peer_client, self.documents),
+            leadership=LeadershipTransfer(replica, local_node, node_actions, peer_client),
         )
-        self.event_hub = EventHub(replica, node_status, local_node, self.overview, task_actions, history)
+        self.event_hub = EventHub(replica, node_status, local_node, self.cluster_status, task_actions, history)
         self.counters = Counters(replica)
-        self.task_files = TaskFiles(replica, self.overview, self.copy_downloader, adapters.published_files, peer_client)
+        self.task_files = TaskFiles(
+            replica, self.cluster_status, self.copy_downloader, adapters.published_files, peer_client
+        )
         self.share_links = ShareLinks(replica, clock, adapters.cluster_key)
         self.file_sender = FileSender(replica, self.task_files)
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))

@@ -53,7 +53,7 @@ class FakePeerClient:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
-        return await (await self._call("fetch_live", api_address)).services.forwarder.fetch_live(task_id, relayed=True)
+        return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, relayed=True)
 
     async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
         node = await self._call("fetch_files", api_address)
@@ -71,9 +71,7 @@ class FakePeerClient:
         raise Unavailable("Files are read through real nodes only.")
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
-        await (await self._call("transfer_leadership", api_address)).services.forwarder.transfer_leadership(
-            node, relayed=True
-        )
+        await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, relayed=True)
 
     async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
         await (await self._call("send_document", api_address)).documents.accept(digest, data)

@@ -16,7 +16,7 @@ from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
-from ariacluster_node.cluster.node_state import NodeState
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
 from ariacluster_node.storage.interface import PublishedFile
 from ariacluster_node.storage.published_files import FileList, PublishedFiles
@@ -41,7 +41,7 @@ SPEC = TaskSpec(urls=("http://origin/file.bin",))
 ROOM = 10**12
 
 
-class RecordingNodeState(NodeState):
+class RecordingDataFolder(DataFolder):
     """Also list the memberships that were saved, in order."""
 
     def __init__(self, folder: Path) -> None:
@@ -90,7 +90,7 @@ class SiteNode(Wiring):
         self.machine = FakeMachine()
         self.origin_probe = FakeOriginProbe()
         data = Path(tempfile.mkdtemp(prefix="ariacluster-test-node-"))
-        self.node_state = RecordingNodeState(data)
+        self.data_folder = RecordingDataFolder(data)
         self.download_folder = data / "downloads"
         self._file_list = FileList(data / "files.sqlite")
         weakref.finalize(self, _delete, data, self._file_list)
@@ -99,7 +99,7 @@ class SiteNode(Wiring):
             downloader=self.downloader,
             storage=self.storage,
             published_files=PublishedFiles(self.download_folder, me.id, self._file_list),
-            node_state=self.node_state,
+            data_folder=self.data_folder,
             peer_client=site.peers,
             peer_addresses=PeerAddresses(),
             discovery=self.discovery,

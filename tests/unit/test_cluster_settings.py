@@ -131,4 +131,4 @@ async def test_slow_hours_are_in_the_time_zone_of_the_cluster(site: FakeSite) ->
     node, hour = site.leader(), (site.clock.now() // 3_600_000 + 9) % 24
     for zone, slow in (("Asia/Tokyo", True), ("UTC", False)):
         await node.services.settings.change(SettingsPatch(slow_hours=f"{hour:02}:00-{hour + 1:02}:00", time_zone=zone))
-        assert node.overview.status().slow_mode is slow
+        assert node.cluster_status.status().slow_mode is slow

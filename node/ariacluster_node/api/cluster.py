@@ -17,7 +17,7 @@ routes = Routes()
     "get", paths.CLUSTER, "Get the members, the voters and the leader", resources.ClusterResource, local=True
 )
 async def show(request: web.Request) -> web.Response:
-    return json_response(request.app[SERVICES].overview.cluster())
+    return json_response(request.app[SERVICES].cluster_status.cluster())
 
 
 @routes.operation(
@@ -45,8 +45,8 @@ async def join(_: web.Request) -> web.Response:
 async def transfer(request: web.Request) -> web.Response:
     transfer_request = await parse_body(request, TransferRequest)
     services = await write_services(request)
-    await services.forwarder.transfer_leadership(transfer_request.node, relayed=is_from_member(request))
-    return json_response(services.overview.cluster())
+    await services.leadership.transfer(transfer_request.node, relayed=is_from_member(request))
+    return json_response(services.cluster_status.cluster())
 
 
 @routes.operation(
@@ -61,7 +61,7 @@ async def transfer(request: web.Request) -> web.Response:
 async def merge(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
     await services.cluster_merge.merge((await parse_body(request, MergeRequest)).into)
-    return json_response(services.overview.cluster())
+    return json_response(services.cluster_status.cluster())
 
 
 @routes.operation(
@@ -73,7 +73,7 @@ async def merge(request: web.Request) -> web.Response:
     local=True,
 )
 async def recovery(request: web.Request) -> web.Response:
-    return json_response(request.app[SERVICES].overview.recovery())
+    return json_response(request.app[SERVICES].cluster_status.recovery())
 
 
 @routes.operation(
@@ -88,10 +88,10 @@ async def recovery(request: web.Request) -> web.Response:
 async def recover(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
     confirm = (await parse_body(request, RecoverRequest)).confirm
-    plan = services.overview.recovery()
+    plan = services.cluster_status.recovery()
     if confirm != plan.confirm:
         raise InvalidInput(
             "cluster.wrong_confirmation", path=paths.CLUSTER_RECOVER, id=repr(plan.confirm), field="confirm"
         )
     await services.cluster_merge.recover()
-    return json_response(services.overview.cluster())
+    return json_response(services.cluster_status.cluster())

@@ -22,18 +22,19 @@ from ariacluster.protocol import routes as paths
 from ariacluster.protocol.problems import CONTENT_TYPE, problem_of
 from ariacluster_node.api import limits
 from ariacluster_node.api.route_declarations import Parameter
+from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.peer_addresses import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.bulk_actions import Bulk
-from ariacluster_node.tasks.forwarding import Forwarder
+from ariacluster_node.tasks.bulk_actions import BulkActions
+from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.worker.heartbeats import Heartbeats
@@ -57,7 +58,7 @@ class Services:
 
     tasks: TaskActions
     node_actions: NodeActions
-    overview: Overview
+    cluster_status: ClusterStatus
     replica: Replica
     local_node: LocalNode
     cluster_merge: ClusterMerge
@@ -66,8 +67,9 @@ class Services:
     history: HistoryService
     task_query: TaskQuery
     submissions: Submissions
-    bulk_actions: Bulk
-    forwarder: Forwarder
+    bulk_actions: BulkActions
+    live_details: LiveDetails
+    leadership: LeadershipTransfer
     usage: UsageMeter
     notifications: Notifications
     peer_addresses: PeerAddresses

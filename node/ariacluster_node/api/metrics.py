@@ -133,7 +133,7 @@ class NodeCollector(Collector):
 
     def _nodes(self) -> Iterator[Metric]:
         """Metrics of all members. Only the leader has current values of other nodes."""
-        nodes = self._services.overview.nodes()
+        nodes = self._services.cluster_status.nodes()
         for name, help_text, field in (
             ("online", "1 while the node is online.", None),
             ("slots", "Maximum number of concurrent downloads.", "total_slots"),

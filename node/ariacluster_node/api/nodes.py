@@ -48,7 +48,7 @@ async def nodes(request: web.Request) -> web.Response:
     """Sorted by name. The cursor is a name, not a position, so that it stays valid if nodes come or go."""
     check_query(request, "limit", "cursor", "offset", "fresh")
     services = await read_services(request)
-    all_nodes = services.overview.nodes()
+    all_nodes = services.cluster_status.nodes()
     after = request.query.get("cursor")
     remaining = all_nodes if after is None else [node for node in all_nodes if _sort_key(node) > after]
     offset = int_param(request, OFFSET)
@@ -61,7 +61,7 @@ async def nodes(request: web.Request) -> web.Response:
 @routes.operation("get", paths.NODE, "Get a node", resources.NodeResource, alias=paths.WORKER)
 async def node(request: web.Request) -> web.Response:
     services = await read_services(request)
-    return read_response(services, services.overview.node(request.match_info["id"]))
+    return read_response(services, services.cluster_status.node(request.match_info["id"]))
 
 
 @routes.operation(
@@ -76,7 +76,7 @@ async def set_limits(request: web.Request) -> web.Response:
     patch = await parse_body(request, NodePatch)
     services = await write_services(request)
     member = await services.node_actions.set_limits(request.match_info["id"], patch)
-    return json_response(services.overview.node(member.id))
+    return json_response(services.cluster_status.node(member.id))
 
 
 @routes.operation(
@@ -93,7 +93,7 @@ async def drain(request: web.Request) -> web.Response:
     services = await write_services(request)
     member = await services.node_actions.drain(request.match_info["id"], body.finish_within)
     await services.heartbeats.refresh()
-    return json_response(services.overview.node(member.id))
+    return json_response(services.cluster_status.node(member.id))
 
 
 @routes.operation("post", paths.NODE_UNDRAIN, "Undrain a node: assign tasks to it again", resources.NodeResource)
@@ -101,7 +101,7 @@ async def undrain(request: web.Request) -> web.Response:
     services = await write_services(request)
     member = await services.node_actions.undrain(request.match_info["id"])
     await services.heartbeats.refresh()
-    return json_response(services.overview.node(member.id))
+    return json_response(services.cluster_status.node(member.id))
 
 
 @routes.operation(

@@ -91,7 +91,7 @@ EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority":
 @routes.operation("get", paths.STATUS, "Get the status of the cluster", resources.StatusResource)
 async def status(request: web.Request) -> web.Response:
     services = await read_services(request)
-    return read_response(services, services.overview.status())
+    return read_response(services, services.cluster_status.status())
 
 
 @routes.operation(
@@ -231,7 +231,7 @@ async def live(request: web.Request) -> web.Response:
     relayed = is_from_member(request)
     services = request.app[SERVICES] if relayed else await read_services(request)
     with limits.relay_of(request):
-        return read_response(services, await services.forwarder.fetch_live(request.match_info["id"], relayed=relayed))
+        return read_response(services, await services.live_details.fetch(request.match_info["id"], relayed=relayed))
 
 
 @routes.operation(

@@ -53,7 +53,7 @@ T = TypeVar("T")
 
 class Details:
     def __init__(self, services: Services, lists: TaskLists, documents: Documents) -> None:
-        self._forwarder = services.forwarder
+        self._live_details = services.live_details
         self._heartbeats = services.heartbeats
         self._lists = lists
         self._documents = documents
@@ -105,7 +105,7 @@ class Details:
         if is_active(task):
             with contextlib.suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(LIVE_TIMEOUT_S):
-                    answer = await self._forwarder.fetch_live(task.id, relayed=False)
+                    answer = await self._live_details.fetch(task.id, relayed=False)
                 if answer.running:
                     _keep(self._live, task.id, answer)
         return self.latest(task)

@@ -32,16 +32,16 @@ class Bootstrap:
     def __init__(
         self,
         local_node: LocalNode,
-        lan: DiscoveredNodes,
-        peers: PeerClient,
+        discovered: DiscoveredNodes,
+        peer_client: PeerClient,
         clock: Clock,
         *,
         multicast: bool,
         invited_by: tuple[str, ...] = (),
     ) -> None:
         self._local_node = local_node
-        self._lan = lan
-        self._peers = peers
+        self._discovered = discovered
+        self._peer_client = peer_client
         self._clock = clock
         self._multicast = multicast
         self.invited_by = invited_by
@@ -72,7 +72,7 @@ class Bootstrap:
             command_version=COMMAND_VERSION,
         )
         try:
-            membership = await self._peers.request_join(api_address, join_request)
+            membership = await self._peer_client.request_join(api_address, join_request)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
             return None
@@ -106,7 +106,7 @@ class Bootstrap:
         await asyncio.sleep(LISTEN_S + secrets.randbelow(1000) / 1000 * LISTEN_S / 2)
         contacted: set[str] = set()
         while True:
-            nodes = [info for info in self._lan.nodes() if info.cluster_name == self._local_node.cluster_name]
+            nodes = [info for info in self._discovered.nodes() if info.cluster_name == self._local_node.cluster_name]
             match cluster_choice.decide(self._local_node.member.id, self._local_node.cluster_name, nodes):
                 case cluster_choice.CreateCluster():
                     # Create a cluster only if the nodes found don't know others that this node missed.
@@ -114,7 +114,7 @@ class Bootstrap:
                     if not uncontacted:
                         return self._create_cluster()
                     contacted.update(uncontacted)
-                    await self._lan.exchange_nodes(uncontacted)
+                    await self._discovered.exchange_nodes(uncontacted)
                     continue
                 case cluster_choice.Wait(target):
                     self._log_once("wait", f"{target} creates the cluster")
@@ -133,15 +133,15 @@ class Bootstrap:
         """Raise an error if a copy of this node is running: together they would vote twice. Look for it at this node's last
         address and where other nodes have seen it."""
         me = self._local_node.member
-        await self._lan.exchange_nodes(
+        await self._discovered.exchange_nodes(
             api_address for api_address in known.api_addresses.values() if api_address != me.api_address
         )
         elsewhere = {
             known.api_addresses.get(me.id, me.api_address),
-            *self._lan.addresses_of(me.id),
-            *self._lan.duplicate_ids,
+            *self._discovered.addresses_of(me.id),
+            *self._discovered.duplicate_ids,
         } - {me.api_address}
-        for other in await self._lan.exchange_nodes(elsewhere):
+        for other in await self._discovered.exchange_nodes(elsewhere):
             if other.node_id == me.id and other.run_id != self._local_node.run_id:
                 raise StartFailed(
                     f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "

@@ -55,10 +55,10 @@ class DiscoveredNodes:
     """Known nodes from `discovery` (None: no multicast) and from exchanges. `announcement` returns this node's description."""
 
     def __init__(
-        self, discovery: Discovery | None, peers: PeerClient, clock: Clock, announcement: Callable[[], NodeInfo]
+        self, discovery: Discovery | None, peer_client: PeerClient, clock: Clock, announcement: Callable[[], NodeInfo]
     ) -> None:
         self._discovery = discovery
-        self._peers = peers
+        self._peer_client = peer_client
         self._clock = clock
         self._announcement = announcement
         self._last_announcement: NodeInfo | None = None
@@ -127,7 +127,7 @@ class DiscoveredNodes:
         async def exchange_with(api_address: str) -> NodeInfo | None:
             async with slots:
                 try:
-                    known = await self._peers.exchange_nodes(api_address, self._announcement())
+                    known = await self._peer_client.exchange_nodes(api_address, self._announcement())
                 except AriaClusterError as error:
                     log.debug("peer exchange failed", api_address=api_address, reason=error.detail)
                     return None

@@ -12,8 +12,8 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotR
 from ariacluster.domain.member import Member, host_port
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.cluster_choice import successor_proof
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
-from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Register
 from ariacluster_node.state.replica import Replica
@@ -43,8 +43,8 @@ class LocalNode:
         cluster_name: str,
         membership: Membership | None,
         replica: Replica,
-        lan: DiscoveredNodes,
-        node_state: NodeState,
+        discovered: DiscoveredNodes,
+        data_folder: DataFolder,
         *,
         current_address: Callable[[], Awaitable[str]] | None = None,
         invited: bool = False,
@@ -57,8 +57,8 @@ class LocalNode:
         self.leaving = False
         """Whether this node is about to move its cluster into another one. It admits nobody then."""
         self._replica = replica
-        self._lan = lan
-        self._node_state = node_state
+        self._discovered = discovered
+        self._data_folder = data_folder
         self._save_lock = asyncio.Lock()
         self._current_address = current_address
         self._invited = invited
@@ -78,7 +78,7 @@ class LocalNode:
     async def save_membership(self, membership: Membership) -> None:
         """Make this node a member of that cluster, also after a restart."""
         async with self._save_lock:
-            await self._node_state.save_membership(membership)
+            await self._data_folder.save_membership(membership)
             self.membership = membership
 
     async def _update_membership(self, **changes: Any) -> None:
@@ -87,7 +87,7 @@ class LocalNode:
             assert self.membership is not None
             now = msgspec.structs.replace(self.membership, **changes)
             if now != self.membership:
-                await self._node_state.save_membership(now)
+                await self._data_folder.save_membership(now)
                 self.membership = now
 
     async def register(self) -> None:
@@ -103,7 +103,7 @@ class LocalNode:
                 leads = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
                 last_reason = self._log_once(last_reason, leads)
         if self.membership is not None:
-            await self._node_state.record_log(self.membership.cluster_id)
+            await self._data_folder.record_log(self.membership.cluster_id)
         while not self._is_registered():
             try:
                 await self._replica.change(Register(self.member))
@@ -169,7 +169,7 @@ class LocalNode:
             # its log and with it its votes.
             raise Conflict("join.duplicate_id", id=join_request.node_id, field="node_id")
         if self.membership.single_node:  # save that it no longer is, before the other node gets the key
-            if better := cluster_choice.cluster_to_join(self.announcement(), self._lan.nodes()):
+            if better := cluster_choice.cluster_to_join(self.announcement(), self._discovered.nodes()):
                 raise NotReady("join.redirect", node=better.nodes[0].node_name)
             await self._update_membership(single_node=False)
         key = self.membership.former.get(join_request.from_cluster)
@@ -233,8 +233,8 @@ class LocalNode:
 
     def exchange_nodes(self, other: NodeInfo) -> list[NodeInfo]:
         """Store what another node says about itself. Return this node, then those it knows, the cluster's members last."""
-        known = self._lan.nodes()
-        self._lan.add(other, itself=True)
+        known = self._discovered.nodes()
+        self._discovered.add(other, itself=True)
         members = [
             NodeInfo(
                 node_id=member.id,
@@ -270,7 +270,7 @@ class LocalNode:
                 if status.ready:
                     self._log_if_removed()
                     await self._save_addresses()
-            await self._lan.announce()
+            await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
 
     def _log_leader(self, status: ConsensusStatus) -> None:
@@ -292,7 +292,7 @@ class LocalNode:
             own = self.membership.cluster_id
             known_addresses += [
                 (info.node_id, "lan", info.raft_address)
-                for info in self._lan.nodes()
+                for info in self._discovered.nodes()
                 if info.cluster_id == own and info.raft_address
             ]
         for node, source, address in known_addresses:

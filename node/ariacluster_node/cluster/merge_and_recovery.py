@@ -23,9 +23,9 @@ from ariacluster.domain.errors import AriaClusterError, ClusterMerging, Conflict
 from ariacluster_node.cluster import cluster_choice as rules
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.cluster_choice import Join, successor_proof
+from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
@@ -76,20 +76,20 @@ class ClusterMerge:
         self,
         local_node: LocalNode,
         replica: Replica,
-        lan: DiscoveredNodes,
+        discovered: DiscoveredNodes,
         bootstrap: Bootstrap,
-        node_state: NodeState,
+        data_folder: DataFolder,
         clock: Clock,
-        secrets: CredentialStore,
+        credentials: CredentialStore,
     ) -> None:
         self._local_node = local_node
         self._replica = replica
-        self._lan = lan
+        self._discovered = discovered
         self._bootstrap = bootstrap
         self._greeted_at = float("-inf")
-        self._node_state = node_state
+        self._data_folder = data_folder
         self._clock = clock
-        self._secrets = secrets
+        self._credentials = credentials
         self._target: asyncio.Future[Membership] | None = None
         self._merged = asyncio.Event()
         self._others_seen_at: float | None = None
@@ -126,7 +126,7 @@ class ClusterMerge:
             if self._replica.is_active_leader and status.missing and now - self._asked_at >= LEADERLESS_S:
                 # The missing nodes may have recovered the cluster, and multicast may not work.
                 self._asked_at = now
-                await self._lan.exchange_nodes(
+                await self._discovered.exchange_nodes(
                     own.api_addresses[node] for node in status.missing if node in own.api_addresses
                 )
             return await self._find_better_cluster(own, now)
@@ -141,7 +141,7 @@ class ClusterMerge:
         """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
         if now - self._greeted_at >= GREET_INTERVAL_S:
             self._greeted_at = now
-            await self._lan.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
+            await self._discovered.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
 
     async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
         """Look for a better place for a working cluster: its successor, or a larger cluster if this node is alone."""
@@ -157,13 +157,13 @@ class ClusterMerge:
             return None
         if now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
-            self._lan.query()
+            self._discovered.query()
         if not rules.cluster_to_join(announced, nodes):
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
             self._others_seen_at = now
-            await self._lan.exchange_nodes(n.api_address for n in nodes if n.cluster_name == own.cluster_name)
+            await self._discovered.exchange_nodes(n.api_address for n in nodes if n.cluster_name == own.cluster_name)
         if now - self._others_seen_at < MERGE_DELAY_S:
             return None
         # From here on it admits nobody. If it admitted a node before, it stays.
@@ -178,10 +178,10 @@ class ClusterMerge:
 
     async def _find_successor(self, own: Membership) -> Membership | None:
         """Look for the successor of a cluster without a leader: it may have been recovered or merged."""
-        await self._lan.exchange_nodes(
+        await self._discovered.exchange_nodes(
             api_address for node, api_address in own.api_addresses.items() if node != self._local_node.member.id
         )
-        self._lan.query()
+        self._discovered.query()
         nodes = self._find_nodes()
         if successors := rules.recovered_cluster(self._local_node.announcement(), nodes):
             return await self._join_successor(successors, own)
@@ -197,7 +197,7 @@ class ClusterMerge:
             msgspec.structs.replace(node, recovered_from="")
             if self._doubted.get(node.cluster_id, float("-inf")) > since
             else node
-            for node in self._lan.nodes()
+            for node in self._discovered.nodes()
         ]
 
     async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
@@ -312,17 +312,17 @@ class ClusterMerge:
         left = self._local_node.membership
         assert left is not None
         into = msgspec.structs.replace(into, proof="", former={**left.former, left.cluster_id: left.key})
-        await self._node_state.save_pending_import(await self._export_state(left, into))
+        await self._data_folder.save_pending_import(await self._export_state(left, into))
         await self._local_node.save_membership(into)
         self._replica.import_done = False
         self._replica.clear()
-        await self._node_state.tidy(into.cluster_id)
+        await self._data_folder.tidy(into.cluster_id)
         log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return this node's state with its secrets encrypted for the new cluster."""
         table = self._replica.table
-        if (before := await self._node_state.pending_import(left.cluster_id)) is not None:
+        if (before := await self._data_folder.pending_import(left.cluster_id)) is not None:
             # An earlier import into the cluster that it leaves may not be complete.
             older = await asyncio.to_thread(log_codec.decode_snapshot, before.chunks)
             table = await asyncio.to_thread(_combined, table, older, before.source)
@@ -331,18 +331,18 @@ class ClusterMerge:
         return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
-        return list(log_codec.encode_snapshot(self._secrets.reencrypt(taken, old, new)))
+        return list(log_codec.encode_snapshot(self._credentials.reencrypt(taken, old, new)))
 
     async def import_state(self) -> None:
         """Import the saved state into this cluster, if there is any. This node must be registered."""
         own = self._local_node.membership
-        pending_import = await self._node_state.pending_import(own.cluster_id) if own else None
+        pending_import = await self._data_folder.pending_import(own.cluster_id) if own else None
         if pending_import is not None:
             table = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same table, so one import is enough. After a recovery they differ.
             if table.successor is None or not self._replica.table.merged_clusters.get(pending_import.source):
                 await self._import_table(table, pending_import.source)
-            await self._node_state.drop_pending_import()
+            await self._data_folder.drop_pending_import()
             log.info("state imported", tasks=len(table.tasks), source=pending_import.source)
         self._replica.import_done = True
         self._merged.set()

@@ -68,26 +68,26 @@ MAX_LISTED_ORIGINS = 5
 """Waiting servers listed one by one in the status."""
 
 
-class Overview:
+class ClusterStatus:
     """Resources of the cluster and its nodes, from this node's table and the latest status reports."""
 
     def __init__(
         self,
         replica: Replica,
         node_status: NodeStatusTable,
-        members: NodeActions,
+        node_actions: NodeActions,
         local_node: LocalNode,
         cluster_merge: ClusterMerge,
-        lan: DiscoveredNodes,
+        discovered: DiscoveredNodes,
         clock: ClusterClock,
     ) -> None:
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
         self._node_status = node_status
-        self._members = members
+        self._node_actions = node_actions
         self._local_node = local_node
         self._cluster_merge = cluster_merge
-        self._lan = lan
+        self._discovered = discovered
         self._clock = clock
 
     def nodes(self) -> list[NodeResource]:
@@ -98,7 +98,7 @@ class Overview:
 
     def node(self, name_or_id: str) -> NodeResource:
         """Return a member by its id or unique name."""
-        return self._node(self._node_status.view(self._members.find(name_or_id).id))
+        return self._node(self._node_status.view(self._node_actions.find(name_or_id).id))
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
@@ -178,8 +178,8 @@ class Overview:
         problems = []
         if lost := self._replica.quorum_lost():
             problems.append(message("cluster.recover_hint", reason=lost))
-        if self._lan.duplicate_ids:
-            problems.append(message("cluster.duplicate_id", addresses=list(self._lan.duplicate_ids)))
+        if self._discovered.duplicate_ids:
+            problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         for cluster_nodes in self._cluster_merge.other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
             problems.append(message("cluster.other", id=cluster_nodes[0].cluster_id, nodes=names))

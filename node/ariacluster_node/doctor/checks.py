@@ -13,7 +13,7 @@ from ariacluster.client import local_nodes
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
 from ariacluster_node.doctor import local, multicast, nodes
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
-from ariacluster_node.doctor.local import DataFolder, Folder
+from ariacluster_node.doctor.local import DataFolderInfo, Folder
 from ariacluster_node.doctor.multicast import MulticastResult
 from ariacluster_node.doctor.nodes import NodeApi, NodeResponse, ProbeResult
 from ariacluster_node.system import config, listening_sockets
@@ -73,7 +73,7 @@ class _OwnNode(NamedTuple):
     """The node of this machine. `response` is None if it doesn't run."""
 
     api_address: str
-    data: DataFolder
+    data: DataFolderInfo
     response: NodeResponse | None
 
     @property
@@ -101,7 +101,7 @@ class Doctor:
         async with NodeApi() as api:
             # All inspections start at once, because listening for multicast alone takes three seconds.
             own_response = self._start(local.PORTS, _own_response(api, api_address), None)
-            unknown = DataFolder(folder=Folder(path=settings.data_folder))
+            unknown = DataFolderInfo(folder=Folder(path=settings.data_folder))
             data_task = self._start(local.DATA, local.inspect_data(settings.data_folder), unknown)
             worker_task = asyncio.create_task(self._check_worker(data_task))
             ports_task = self._start(local.PORTS, local.inspect_ports(settings), [])
@@ -149,7 +149,7 @@ class Doctor:
             return MulticastResult()
         return await self._inspect(multicast.CHECK, multicast.listen(self.settings.bind), MulticastResult())
 
-    async def _check_worker(self, data_task: Awaitable[DataFolder]) -> list[Finding]:
+    async def _check_worker(self, data_task: Awaitable[DataFolderInfo]) -> list[Finding]:
         """Check what only a node that downloads needs."""
         settings = self.settings
         if settings.witness:

@@ -18,7 +18,7 @@ from ariacluster.domain.settings import MIN_FREE
 from ariacluster.messages import to_text
 from ariacluster.units import format_size
 from ariacluster_node.aria2.binary import locate
-from ariacluster_node.cluster.node_state import NodeState
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.storage.download_folder import SAVED_FILE, Marker
 from ariacluster_node.system import listening_sockets
@@ -126,7 +126,7 @@ class Lock(msgspec.Struct, frozen=True):
     pid: int | None
 
 
-class DataFolder(msgspec.Struct, frozen=True, kw_only=True):
+class DataFolderInfo(msgspec.Struct, frozen=True, kw_only=True):
     """`damage`: the error with which a node would refuse to start."""
 
     folder: Folder
@@ -148,26 +148,26 @@ class DownloadFolder(msgspec.Struct, frozen=True, kw_only=True):
     abandoned: tuple[str, ...] = ()
 
 
-async def inspect_data(path: Path) -> DataFolder:
+async def inspect_data(path: Path) -> DataFolderInfo:
     folder = await asyncio.to_thread(_inspect_folder, path)
     if not folder.exists or not folder.is_folder or folder.error:
-        return DataFolder(folder=folder)
-    node_state, node_id, membership = NodeState(path), "", None
+        return DataFolderInfo(folder=folder)
+    data_folder, node_id, membership = DataFolder(path), "", None
     try:
         lock = await asyncio.to_thread(_inspect_lock, path / "node.lock")
         if await asyncio.to_thread((path / "identity.json").exists):  # identity() would create the file
-            node_id = await node_state.identity()
-        membership = await node_state.membership()
-        await node_state.check_log(membership)
+            node_id = await data_folder.identity()
+        membership = await data_folder.membership()
+        await data_folder.check_log(membership)
     except StartFailed as error:
-        return DataFolder(folder=folder, node_id=node_id, membership=membership, damage=error.detail)
+        return DataFolderInfo(folder=folder, node_id=node_id, membership=membership, damage=error.detail)
     except OSError as error:
         reason = f"{error.strerror or error} ({error.filename})"
-        return DataFolder(folder=msgspec.structs.replace(folder, error=reason), node_id=node_id)
-    return DataFolder(folder=folder, lock=lock, node_id=node_id, membership=membership)
+        return DataFolderInfo(folder=msgspec.structs.replace(folder, error=reason), node_id=node_id)
+    return DataFolderInfo(folder=folder, lock=lock, node_id=node_id, membership=membership)
 
 
-def evaluate_data(data: DataFolder, cluster: str) -> list[Finding]:
+def evaluate_data(data: DataFolderInfo, cluster: str) -> list[Finding]:
     """`cluster`: the cluster name in the settings."""
     folder = data.folder
     if unusable := _evaluate_folder(DATA, "data folder", "--data", folder):
@@ -360,7 +360,7 @@ async def inspect_ports(settings: Settings) -> list[Port]:
     )
 
 
-def evaluate_ports(ports: list[Port], data: DataFolder, running_id: str | None) -> list[Finding]:
+def evaluate_ports(ports: list[Port], data: DataFolderInfo, running_id: str | None) -> list[Finding]:
     """`running_id`: the id of the node that answers at this machine's API port, None if none does."""
     is_own = running_id is not None and running_id == data.node_id
     api_port = ports[0]
@@ -393,7 +393,7 @@ def evaluate_ports(ports: list[Port], data: DataFolder, running_id: str | None) 
     return findings
 
 
-def _evaluate_port(port: Port, data: DataFolder, is_own: bool, is_other_node: bool) -> Finding:
+def _evaluate_port(port: Port, data: DataFolderInfo, is_own: bool, is_other_node: bool) -> Finding:
     """`is_own`: the node with this data folder runs. `is_other_node`: the port is used by another node on this machine."""
     name = f"Port {port.number} ({port.purpose})"
     if port.error:

@@ -20,7 +20,7 @@ from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Node
 from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
-from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.serializers import history_entry
@@ -178,14 +178,14 @@ class EventHub:
         replica: Replica,
         node_status: NodeStatusTable,
         local_node: LocalNode,
-        overviews: Overview,
+        cluster_status: ClusterStatus,
         tasks: TaskActions,
         history_service: HistoryService,
     ) -> None:
         self._replica = replica
         self._node_status = node_status
         self._local_node = local_node
-        self._overviews = overviews
+        self._cluster_status = cluster_status
         self._tasks = tasks
         self._history = history_service
         self._readers: set[Subscription] = set()
@@ -291,7 +291,7 @@ class EventHub:
         listening = [reader for reader in readers if "nodes" in reader.topics]
         if not listening:
             return
-        now = {node.id: node for node in self._overviews.nodes()}
+        now = {node.id: node for node in self._cluster_status.nodes()}
         pulse = self._tick % PULSE_EVERY == 0
         updates = [change for node in now.values() if (change := _node_change(self._nodes.get(node.id), node, pulse))]
         gone = [node for node in self._nodes if node not in now]
@@ -314,7 +314,7 @@ class EventHub:
         listening = [reader for reader in readers if "summary" in reader.topics]
         if not listening:
             return
-        status, stale = self._overviews.status(), self._replica.stale
+        status, stale = self._cluster_status.status(), self._replica.stale
         most = max(reader.top for reader in listening)
         fastest = list(self._tasks.resources(self._fastest(most))) if most else []
         fresh: dict[int, tuple[Summary, Encoded]] = {}

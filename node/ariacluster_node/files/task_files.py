@@ -12,7 +12,7 @@ from ariacluster.domain.task import Result, Task, TaskState, name_of
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
-from ariacluster_node.cluster.status import Overview
+from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.serializers import offline_message
@@ -69,10 +69,15 @@ class TaskFiles:
     """Files of finished tasks and running downloads. Those of other nodes are read through `request_file`."""
 
     def __init__(
-        self, replica: Replica, overview: Overview, downloader: Downloader, store: PublishedFiles, peers: PeerClient
+        self,
+        replica: Replica,
+        cluster_status: ClusterStatus,
+        downloader: Downloader,
+        store: PublishedFiles,
+        peers: PeerClient,
     ) -> None:
         self._replica = replica
-        self._overview = overview
+        self._cluster_status = cluster_status
         self._downloader = downloader
         self._store = store
         self._peers = peers
@@ -106,7 +111,7 @@ class TaskFiles:
         if task.state not in WITH_FILES:
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [
-            node for node in nodes if node == me or not (relayed or self._overview.node(node).status == "offline")
+            node for node in nodes if node == me or not (relayed or self._cluster_status.node(node).status == "offline")
         ]
         if not online:
             raise self._unreachable(nodes[0] if nodes else "")
@@ -197,7 +202,7 @@ class TaskFiles:
         result = task.result or Result(total_bytes=0, file_count=0)
         files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(result.files, 1)]
         listing = self._listing(task, node, files, result.file_count, result.total_bytes)
-        last_seen = self._overview.node(node).last_seen
+        last_seen = self._cluster_status.node(node).last_seen
         return msgspec.structs.replace(listing, online=False, last_seen=last_seen)
 
     def _listing(
@@ -238,7 +243,7 @@ class TaskFiles:
     def _unreachable(self, node: str) -> Unavailable:
         if node not in self._replica.table.members:
             return Unavailable("file_error.node_removed")
-        seen = self._overview.node(node)
+        seen = self._cluster_status.node(node)
         return Unavailable(offline_message(seen.name, seen.last_seen))
 
 

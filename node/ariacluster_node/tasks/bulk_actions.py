@@ -40,14 +40,16 @@ MAX_REPORTED = 100
 """Refused tasks listed in the response. The count includes all."""
 
 
-class Bulk:
+class BulkActions:
     """Runs an action on many tasks."""
 
-    def __init__(self, replica: Replica, task_query: TaskQuery, tasks: TaskActions, members: NodeActions) -> None:
+    def __init__(
+        self, replica: Replica, task_query: TaskQuery, task_actions: TaskActions, node_actions: NodeActions
+    ) -> None:
         self._replica = replica
         self._task_query = task_query
-        self._tasks = tasks
-        self._members = members
+        self._task_actions = task_actions
+        self._node_actions = node_actions
 
     async def run_action(self, request: BulkRequest) -> BulkResult:
         """Run the action on each matching task; some may refuse it. Committed when this returns. If an error interrupts
@@ -98,12 +100,12 @@ class Bulk:
         if request.action in ("move", "copy"):
             if request.node is None:
                 raise InvalidInput("request.no_node", action=request.action, field="node")
-            send = self._tasks.move if request.action == "move" else self._tasks.copy
-            change = partial(send, target=self._members.named(request.node))
+            send = self._task_actions.move if request.action == "move" else self._task_actions.copy
+            change = partial(send, target=self._node_actions.named(request.node))
         else:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
-            change = partial(self._tasks.edit, patch=request.changes)
+            change = partial(self._task_actions.edit, patch=request.changes)
         limit = asyncio.Semaphore(MAX_AT_ONCE)
 
         async def attempt(task_id: str) -> AriaClusterError | None:

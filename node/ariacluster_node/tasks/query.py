@@ -382,11 +382,16 @@ class TaskQuery:
     """Answers `GET /tasks` and selects tasks by filter."""
 
     def __init__(
-        self, replica: Replica, tasks: TaskActions, members: NodeActions, task_index: TaskIndex, clock: Clock
+        self,
+        replica: Replica,
+        task_actions: TaskActions,
+        node_actions: NodeActions,
+        task_index: TaskIndex,
+        clock: Clock,
     ) -> None:
         self._replica = replica
-        self._tasks = tasks
-        self._members = members
+        self._task_actions = task_actions
+        self._node_actions = node_actions
         self._task_index = task_index
         self._clock = clock
         self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
@@ -397,7 +402,7 @@ class TaskQuery:
         return TaskSelector(
             ids=frozenset(one.lower() for one in request.ids),
             states=frozenset(map(_state, request.state)),
-            node=self._members.find(request.node).id if request.node is not None else None,
+            node=self._node_actions.find(request.node).id if request.node is not None else None,
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_words(request.q),
             files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
@@ -408,7 +413,7 @@ class TaskQuery:
             raise InvalidInput(
                 "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
             )
-        node = self._members.find(request.stored_on) if request.stored_on else None
+        node = self._node_actions.find(request.stored_on) if request.stored_on else None
         nodes = frozenset(one.id for one in self._replica.table.members.values() if node and one.shares_folder(node))
         return FileSelector(request.file_type, request.min_size, nodes)
 
@@ -500,7 +505,7 @@ class TaskQuery:
         table = self._replica.table
         tasks = ((place, table.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := table.order.get(seq)))
         chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
-        rows = fitting(self._tasks.resources(chosen.values()))
+        rows = fitting(self._task_actions.resources(chosen.values()))
         is_full = len(rows) < len(chosen) or len(rows) == limit
         return rows, list(chosen)[len(rows) - 1] + 1 if is_full else len(seqs)
 

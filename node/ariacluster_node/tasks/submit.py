@@ -38,11 +38,11 @@ from ariacluster_node.state.commands import Edit, Refusal, Relink, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_target
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
-from ariacluster_node.system import credentials
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.credentials import check_inherited, with_links
 from ariacluster_node.system.response_budget import ResponseBudget
-from ariacluster_node.tasks.owner_links import OwnerLinks
+from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.uploads import Documents
 
 CHUNK_SIZE = 200
@@ -85,16 +85,16 @@ class Submissions:
         replica: Replica,
         local_node: LocalNode,
         clock: Clock,
-        secrets: CredentialStore,
+        credentials: CredentialStore,
         documents: Documents,
-        owner_links: OwnerLinks | None = None,
+        localhost_links: LocalhostLinks | None = None,
     ) -> None:
-        """`owner_links`: None if links to this machine need no permission."""
-        self._owner_links = owner_links
+        """`localhost_links`: None if links to this machine need no permission."""
+        self._localhost_links = localhost_links
         self._replica = replica
         self._local_node = local_node
         self._clock = clock
-        self._secrets = secrets
+        self._credentials = credentials
         self._documents = documents
 
     async def submit(
@@ -108,7 +108,7 @@ class Submissions:
     ) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
-        `owner_links`. `repeats`: the task from which `create` has its secrets."""
+        `localhost_links`. `repeats`: the task from which `create` has its secrets."""
         spec = await self._with_document(create) or self._spec(create, repeats)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
@@ -217,7 +217,7 @@ class Submissions:
         return BatchResult(accepted=accepted, refused=len(wanted) - accepted, results=results)
 
     async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
-        return await self._owner_links.permit(submits) if by_owner and self._owner_links else submits
+        return await self._localhost_links.permit(submits) if by_owner and self._localhost_links else submits
 
     def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
         return Submit(
@@ -231,7 +231,7 @@ class Submissions:
 
     def request_of(self, task: Task) -> TaskSpec:
         """Return what was submitted, with its passwords. Not for responses."""
-        return self._secrets.decrypt(task.spec)
+        return self._credentials.decrypt(task.spec)
 
     async def relink(self, task: Task, request: RelinkRequest) -> None:
         """Give a task another link to the same file. Without new headers it keeps those that the link's server may get."""
@@ -242,7 +242,7 @@ class Submissions:
 
         def command() -> Relink:
             current = self._replica.table.tasks.get(task.id, task)
-            spec = credentials.with_links(self.request_of(current), urls)
+            spec = with_links(self.request_of(current), urls)
             spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
             stored = self._encrypt(spec, current, entered)
             task_validation.validate_size(stored)
@@ -279,11 +279,11 @@ class Submissions:
         """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
         from `source`. `entered`: the part of it that the request contains."""
         if source is not None:
-            credentials.check_inherited(spec, self.request_of(source), entered)
-        return self._secrets.encrypt(spec)
+            check_inherited(spec, self.request_of(source), entered)
+        return self._credentials.encrypt(spec)
 
     def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
-        old = self._secrets.decrypt(task.spec)
+        old = self._credentials.decrypt(task.spec)
         options: dict[str, Any] = {name: getattr(old, name) for name in OPTIONS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
         for name in OPTIONS:

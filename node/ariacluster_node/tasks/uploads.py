@@ -46,10 +46,10 @@ CHUNK_SIZE = 5_000
 class Documents:
     """The documents on this node and their replication to the others."""
 
-    def __init__(self, replica: Replica, store: DocumentFolder, peers: PeerClient, clock: Clock) -> None:
+    def __init__(self, replica: Replica, folder: DocumentFolder, peer_client: PeerClient, clock: Clock) -> None:
         self._replica = replica
-        self._store = store
-        self._peers = peers
+        self._folder = folder
+        self._peer_client = peer_client
         self._clock = clock
         self._local: set[str] | None = None
         self._unneeded_since: dict[str, float] = {}
@@ -96,7 +96,7 @@ class Documents:
             raise Unavailable("document.try_again", error=error.message) from None
 
     async def _store_local(self, digest: str, data: bytes) -> None:
-        await self._store.put(digest, data)
+        await self._folder.put(digest, data)
         (await self._known()).add(digest)
         self._unneeded_since[digest] = self._clock.monotonic()
 
@@ -127,7 +127,7 @@ class Documents:
 
     async def _send_to(self, api_address: str, digest: str, data: bytes) -> bool:
         try:
-            await self._peers.send_document(api_address, digest, data)
+            await self._peer_client.send_document(api_address, digest, data)
         except AriaClusterError as error:
             log.info("document rejected", node=api_address, reason=error.detail)
             return False
@@ -141,7 +141,7 @@ class Documents:
 
     async def read(self, digest: str) -> bytes:
         """Return a document, also for other nodes. Raises `NotFound` if this node doesn't have it."""
-        data = await self._store.get(digest)
+        data = await self._folder.get(digest)
         if data is None:
             (await self._known()).discard(digest)  # it may have been damaged on disk
             self._wake()
@@ -178,7 +178,7 @@ class Documents:
             if digest in needed:
                 self._unneeded_since.pop(digest, None)
             elif now - self._unneeded_since.setdefault(digest, now) > KEEP_UNUSED_S:
-                await self._store.remove(digest)
+                await self._folder.remove(digest)
                 known.discard(digest)
                 del self._unneeded_since[digest]
 
@@ -199,7 +199,7 @@ class Documents:
             if member.id == me:
                 continue
             try:
-                await self._store_local(digest, await self._peers.fetch_document(member.api_address, digest))
+                await self._store_local(digest, await self._peer_client.fetch_document(member.api_address, digest))
             except AriaClusterError:
                 continue
             log.info("document fetched", node=member.name, digest=digest)
@@ -208,7 +208,7 @@ class Documents:
 
     async def _known(self) -> set[str]:
         if self._local is None:
-            self._local = await self._store.list_digests()
+            self._local = await self._folder.list_digests()
         return self._local
 
     def _on_applied(self, applied: ApplyResult | None) -> None:

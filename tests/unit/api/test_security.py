@@ -264,7 +264,7 @@ async def test_client_that_never_finishes_its_headers_is_disconnected(
 async def test_client_that_does_not_read_is_disconnected(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(room, "WRITE_TIMEOUT_S", 0.1)
     monkeypatch.setattr(room, "SWEEP_INTERVAL_S", 0.02)
-    monkeypatch.setattr(site.nodes["m"].overview, "cluster", lambda: "x" * 20_000_000)
+    monkeypatch.setattr(site.nodes["m"].cluster_status, "cluster", lambda: "x" * 20_000_000)
     async with served(site) as api:
         line = await api.line()
         await line.send("GET /cluster HTTP/1.1\r\nHost: nas\r\n\r\n")

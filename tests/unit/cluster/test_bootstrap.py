@@ -141,7 +141,7 @@ def answering_at(site: FakeSite, node: SiteNode, endpoint: str) -> None:
 async def refused(node: SiteNode, where: str) -> None:
     with pytest.raises(StartFailed, match=rf"{node.me.id}\) is already running as .* at {where}.*empty data folder"):
         await node.bootstrap.run()
-    assert node.node_state.memberships == []
+    assert node.data_folder.memberships == []
 
 
 async def test_copy_at_last_address_stops_start(site: FakeSite) -> None:
@@ -198,7 +198,7 @@ async def test_start_continues_if_nobody_answers(site: FakeSite) -> None:
     before: Membership | None = node.local_node.membership
     assert await node.bootstrap.run() == before
     assert set(site.peers.calls) == {("exchange_nodes", gone.api_address), ("exchange_nodes", "old:8000")}
-    assert node.node_state.memberships == []
+    assert node.data_folder.memberships == []
 
 
 async def test_members_learn_that_node_is_back(site: FakeSite) -> None:

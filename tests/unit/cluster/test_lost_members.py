@@ -1,4 +1,4 @@
-"""The rules of `domain.membership` for marking members as lost and removing them."""
+"""The rules for marking members as lost and removing them."""
 
 import itertools
 from collections.abc import Iterable
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import pytest
 
 from ariacluster.domain.member import Member, NodeView
-from ariacluster_node.cluster.lost_members import find_lost_members
+from ariacluster_node.cluster.node_liveness import find_lost_members
 from ariacluster_node.state.commands import MarkLost, Unregister
 
 NOW = 1_700_000_000_000

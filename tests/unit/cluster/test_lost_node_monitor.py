@@ -6,8 +6,8 @@ import pytest
 from ariacluster.domain.history import Kind
 from ariacluster.domain.member import StatusReport
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster_node.cluster import lost_members
-from ariacluster_node.cluster.lost_members import LostNodeMonitor
+from ariacluster_node.cluster import node_liveness
+from ariacluster_node.cluster.node_liveness import LostNodeMonitor
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fake_site import FakeSite, SiteNode, until
@@ -17,7 +17,7 @@ TIMEOUT, FORGET = 20.0, 100.0
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lost_members, "MEMBER_CHECK_INTERVAL_S", 0.002)
+    monkeypatch.setattr(node_liveness, "MEMBER_CHECK_INTERVAL_S", 0.002)
 
 
 class Looks:
@@ -136,7 +136,7 @@ async def test_leader_without_lease_marks_nothing(site: FakeSite, monkeypatch: p
 
 
 async def test_next_leader_continues_counting(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ariacluster_node.cluster.lost_members.MIN_WATCHED_S", TIMEOUT)
+    monkeypatch.setattr("ariacluster_node.cluster.node_liveness.MIN_OFFLINE_S", TIMEOUT)
     since = site.clock.now()
     await away(site, "c", TIMEOUT + 1)
     await until(lambda: missed(site, "c", at="b") == since)

@@ -68,14 +68,14 @@ async def test_new_node_without_discovery_creates_cluster(site: FakeSite) -> Non
     assert node.local_node.creates_log
     assert len(bytes.fromhex(membership.key)) == 32
     assert node.local_node.membership == membership
-    assert node.node_state.memberships == [membership], "saved before it is used"
+    assert node.data_folder.memberships == [membership], "saved before it is used"
     assert (await fresh(site, "b").bootstrap.run()).key != membership.key
 
 
 async def test_saved_membership_is_kept(lan: FakeSite) -> None:
     node = await announced(SiteNode(lan, "a"))
     assert await node.bootstrap.run() == WELCOME
-    assert node.node_state.memberships == []
+    assert node.data_folder.memberships == []
     assert lan.peers.calls == []
 
 
@@ -91,7 +91,7 @@ async def test_found_cluster_is_joined(lan: FakeSite) -> None:
         WELCOME, peers={member.me.id: member.me.raft_address}, api_addresses={member.me.id: member.api_address}
     )
     assert await node.bootstrap.run() == membership, "it learns the member's Raft address"
-    assert node.node_state.memberships == [membership]
+    assert node.data_folder.memberships == [membership]
     assert not node.local_node.creates_log
     assert lan.peers.calls == [("request_join", member.api_address)]
 
@@ -110,13 +110,13 @@ async def test_node_with_smallest_id_creates_cluster_and_others_wait(lan: FakeSi
     waiting = asyncio.create_task(second.bootstrap.run())
     await asyncio.sleep(0.02)
     assert not waiting.done()
-    assert second.node_state.memberships == []
+    assert second.data_folder.memberships == []
     founded = await first.bootstrap.run()
     assert first.discovery
     await first.discovery.update(first.local_node.announcement())
     assert founded.single_node
     assert await asyncio.wait_for(waiting, 5) == msgspec.structs.replace(founded, single_node=False)
-    assert first.node_state.memberships[-1].single_node is False, "saved before the key is shared"
+    assert first.data_folder.memberships[-1].single_node is False, "saved before the key is shared"
     assert first.local_node.creates_log and not second.local_node.creates_log
 
 
@@ -193,7 +193,7 @@ async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
     [leader] = await site.up("m")
     node = await joined(site, "a", leader.api_address)
     site.consensus.full = True
-    with patch.object(node.node_state, "record_log", wraps=node.node_state.record_log) as record_log:
+    with patch.object(node.data_folder, "record_log", wraps=node.data_folder.record_log) as record_log:
         registering = asyncio.create_task(node.local_node.register())
         await until(lambda: record_log.await_args_list == [call(WELCOME.cluster_id)])
     assert node.me.id not in leader.replica.table.members
@@ -207,7 +207,7 @@ async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> 
     await node.bootstrap.run()
     site.consensus.stuck.add(node.me.id)
     await node.join_log()
-    with patch.object(node.node_state, "record_log") as record_log:
+    with patch.object(node.data_folder, "record_log") as record_log:
         registering = asyncio.create_task(node.local_node.register())
         await turns()
     record_log.assert_not_called()
@@ -308,11 +308,11 @@ async def test_copy_of_this_node_is_refused(site: FakeSite) -> None:
 async def test_changed_peers_are_saved(site: FakeSite) -> None:
     [leader] = await site.up("m")
     async with background_tasks(leader.local_node.run()):
-        await until(lambda: len(leader.node_state.memberships) == 1)
-        assert leader.node_state.memberships[-1].peers == {leader.me.id: leader.me.raft_address}
+        await until(lambda: len(leader.data_folder.memberships) == 1)
+        assert leader.data_folder.memberships[-1].peers == {leader.me.id: leader.me.raft_address}
         node = await joined(site, "a", leader.api_address)
         await node.local_node.register()
-        await until(lambda: len(leader.node_state.memberships) == 2)
+        await until(lambda: len(leader.data_folder.memberships) == 2)
         await until(lambda: node.me.id in leader.replica.table.members)
         site.consensus.voters.append(node.me.id)
         site.consensus.depose()
@@ -321,29 +321,31 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
         await turns()
     both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
     api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
-    assert leader.node_state.memberships[-1] == msgspec.structs.replace(
+    assert leader.data_folder.memberships[-1] == msgspec.structs.replace(
         WELCOME, peers=both, api_addresses=api_addresses
     )
-    assert leader.local_node.membership == leader.node_state.memberships[-1], (
+    assert leader.local_node.membership == leader.data_folder.memberships[-1], (
         "the next node to join learns of all peers"
     )
-    assert len(leader.node_state.memberships) == 2, "a new leader or voter is not saved"
+    assert len(leader.data_folder.memberships) == 2, "a new leader or voter is not saved"
 
 
 async def test_removed_peers_are_forgotten(site: FakeSite) -> None:
     node, _, gone = await site.up("mna")
     async with background_tasks(node.local_node.run()):
-        await until(lambda: bool(node.node_state.memberships) and gone.me.id in node.node_state.memberships[-1].peers)
+        await until(lambda: bool(node.data_folder.memberships) and gone.me.id in node.data_folder.memberships[-1].peers)
         await site.commit(Unregister(gone.me.id))
-        await until(lambda: gone.me.id not in node.node_state.memberships[-1].peers)
+        await until(lambda: gone.me.id not in node.data_folder.memberships[-1].peers)
 
 
 async def test_last_consensus_address_is_saved(site: FakeSite) -> None:
     node, other = await site.up("mn")
     async with background_tasks(node.local_node.run()):
-        await until(lambda: bool(node.node_state.memberships) and other.me.id in node.node_state.memberships[-1].peers)
+        await until(
+            lambda: bool(node.data_folder.memberships) and other.me.id in node.data_folder.memberships[-1].peers
+        )
         other.consensus._listens = "10.0.0.9:8001"
-        await until(lambda: node.node_state.memberships[-1].peers[other.me.id] == "10.0.0.9:8001")
+        await until(lambda: node.data_folder.memberships[-1].peers[other.me.id] == "10.0.0.9:8001")
 
 
 async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -355,7 +357,7 @@ async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pyte
         failed_attempts += 1
         raise StartFailed("no room")
 
-    monkeypatch.setattr(node.node_state, "save_membership", full)
+    monkeypatch.setattr(node.data_folder, "save_membership", full)
     async with background_tasks(node.local_node.run()):
         await until(lambda: failed_attempts >= 2)
 
@@ -365,7 +367,7 @@ async def test_nothing_is_saved_from_outdated_log(site: FakeSite) -> None:
     node.consensus._ready = False
     async with background_tasks(node.local_node.run()):
         await asyncio.sleep(0.01)
-    assert node.node_state.memberships == []
+    assert node.data_folder.memberships == []
 
 
 async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,8 +13,8 @@ from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, T
 from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster_node.cluster import merge_and_recovery as merge_module
+from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
-from ariacluster_node.cluster.node_state import NodeState, PendingImport
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import log_codec
 from ariacluster_node.state import replica as replica_module
@@ -166,7 +166,7 @@ def belongs(node: SiteNode) -> str:
 
 def pending_imports(node: SiteNode) -> list[str]:
     """Return the ids of the clusters for which the data folder has state to import."""
-    return [path.name.rpartition("-")[2] for path in node.node_state.folder.glob("pending-import-*")]
+    return [path.name.rpartition("-")[2] for path in node.data_folder.path.glob("pending-import-*")]
 
 
 def calls(world: World, what: str) -> list[str]:
@@ -211,7 +211,7 @@ async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest
     await world.looks(old, monkeypatch)
     assert not stays.done()
     assert not old.local_node.leaving
-    assert old.node_state.memberships[-1].single_node is False, "it admitted a node"
+    assert old.data_folder.memberships[-1].single_node is False, "it admitted a node"
     await ended(stays)
 
 
@@ -582,15 +582,15 @@ INTO = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, 
 async def test_state_is_saved_before_membership(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     own = await world.node("a", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    writes, spy = ["save_pending_import", "save_membership", "tidy"], Mock(wraps=NodeState(own.node_state.folder))
+    writes, spy = ["save_pending_import", "save_membership", "tidy"], Mock(wraps=DataFolder(own.data_folder.path))
     for name in writes:
-        monkeypatch.setattr(own.node_state, name, getattr(spy, name))
+        monkeypatch.setattr(own.data_folder, name, getattr(spy, name))
     await world.stop(own)
     await own.cluster_merge.switch_to(INTO)
     assert [name for name, _, _ in spy.mock_calls] == writes
     assert own.local_node.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
     assert (own.replica.table.tasks, own.replica.table.members, own.replica.import_done) == ({}, {}, False)
-    pending_import = await own.node_state.pending_import(GROWN)
+    pending_import = await own.data_folder.pending_import(GROWN)
     assert pending_import
     assert (pending_import.source, pending_import.target) == (ALONE, GROWN)
     assert list(log_codec.decode_snapshot(pending_import.chunks).tasks) == [T]
@@ -609,7 +609,7 @@ async def test_node_killed_before_saving_membership_stays(world: World, monkeypa
     assert belongs(own) == ALONE
     assert list(own.replica.table.tasks) == [T]
     assert own.replica.import_done
-    await own.node_state.tidy(ALONE)  # as at the next start
+    await own.data_folder.tidy(ALONE)  # as at the next start
     assert pending_imports(own) == []
     entries = world.clusters[ALONE].last
     await own.cluster_merge.import_state()
@@ -618,7 +618,7 @@ async def test_node_killed_before_saving_membership_stays(world: World, monkeypa
 
 async def test_node_killed_during_second_move_keeps_first_import(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     own = await world.node("a", ALONE)
-    await own.node_state.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
+    await own.data_folder.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
 
     async def killed(_: Membership) -> None:
         raise KeyError("killed")
@@ -626,7 +626,7 @@ async def test_node_killed_during_second_move_keeps_first_import(world: World, m
     monkeypatch.setattr(own.local_node, "save_membership", killed)
     with pytest.raises(KeyError):
         await own.cluster_merge.switch_to(INTO)
-    await own.node_state.tidy(ALONE)
+    await own.data_folder.tidy(ALONE)
     await own.cluster_merge.import_state()
     assert list(own.replica.table.tasks) == [U]
 
@@ -667,7 +667,7 @@ async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypat
     rows = [Submit(f"{n:016x}", SPEC) for n in range(9)]
     given = Assign(rows[3].task, 1, BOB.id, "there")
     old: list[Command] = [Register(BOB), *rows, given, Remove(rows[0].task), RecordMerge(THIRD)]
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, *old))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, *old))
     before = len(logged_commands(world, GROWN))
     await arriving.cluster_merge.import_state()
     table = arriving.replica.table
@@ -684,7 +684,7 @@ async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypat
 
 
 async def test_node_without_import_is_done_at_once(world: World, arriving: SiteNode) -> None:
-    await arriving.node_state.save_pending_import(packed(ALONE, THIRD, Submit(T, SPEC)))  # never got there
+    await arriving.data_folder.save_pending_import(packed(ALONE, THIRD, Submit(T, SPEC)))  # never got there
     before = world.clusters[GROWN].last
     await arriving.cluster_merge.import_state()
     assert world.clusters[GROWN].last == before
@@ -693,7 +693,7 @@ async def test_node_without_import_is_done_at_once(world: World, arriving: SiteN
 
 
 async def test_import_is_retried_until_complete(world: World, arriving: SiteNode) -> None:
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
     world.clusters[GROWN].full = True
     unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
     await asyncio.sleep(0.01)
@@ -710,7 +710,7 @@ async def test_state_imported_by_another_member_is_skipped(world: World, arrivin
     """All members of a closed cluster have the same state."""
     closed = table_of(Submit(T, SPEC), MergeInto(INTO))
     await arriving.replica.propose([RecordMerge(ALONE, complete=True)])
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, table=closed))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, table=closed))
     before = world.clusters[GROWN].last
     await arriving.cluster_merge.import_state()
     assert world.clusters[GROWN].last == before
@@ -730,14 +730,14 @@ async def test_state_is_imported_unless_merged_before(
     table = table_of(Submit(T, SPEC), *((MergeInto(INTO),) if closed else ()))
     if merged_clusters:
         await arriving.replica.propose([merged_clusters])
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, table=table))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, table=table))
     await arriving.cluster_merge.import_state()
     assert list(arriving.replica.table.tasks) == [T]
 
 
 async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode) -> None:
     for _ in range(2):  # killed before the saved state was removed
-        await arriving.node_state.save_pending_import(
+        await arriving.data_folder.save_pending_import(
             packed(ALONE, GROWN, Register(BOB), Submit(T, SPEC), Submit(U, SPEC), Remove(U))
         )
         await arriving.cluster_merge.import_state()
@@ -749,7 +749,7 @@ async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode)
 async def test_unfinished_import_moves_along(world: World) -> None:
     own = await world.node("a", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    await own.node_state.save_pending_import(
+    await own.data_folder.save_pending_import(
         packed(THIRD, ALONE, Register(BOB), Submit(U, SPEC), Submit(V, SPEC), Remove(V))
     )
     await world.go(own, INTO)
@@ -769,7 +769,7 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
     """Another member has imported the closed state, but this node still has data from an earlier merge."""
     own, other = await world.node("a", ALONE), await world.node("b", ALONE)
     await own.replica.change(Submit(T, SPEC))
-    await own.node_state.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
+    await own.data_folder.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
     grown = await world.node("g", GROWN)
     into = await grown.local_node.admit(applicant("b", from_cluster=ALONE))
     await own.replica.change(MergeInto(into))
@@ -784,7 +784,7 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
 
 async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
     """The target cluster is merging too, so the state must move on with the node."""
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
     third = await world.node("h", THIRD)
     into = await third.local_node.admit(applicant("a", from_cluster=GROWN))
     await arriving.replica.change(MergeInto(into))
@@ -807,7 +807,7 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
     pending_import = packed(ALONE, GROWN, *old)
     row = log_codec.decode_snapshot(pending_import.chunks).tasks[U]
     assert len(msgspec.msgpack.encode(ImportTask(row))) > MAX_PROPOSAL_BYTES
-    await arriving.node_state.save_pending_import(pending_import)
+    await arriving.data_folder.save_pending_import(pending_import)
     await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
     there = arriving.replica.table.tasks
     assert list(there) == [T, U]
@@ -822,7 +822,7 @@ async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> Non
     old = (Register(BOB), Submit(T, SPEC), Submit(U, spec), Assign(U, 1, BOB.id, ""), permanent, Submit(V, SPEC))
     [outcome] = await arriving.replica.propose([Submit("4" * 16, spec)])
     assert not isinstance(outcome, Refusal), "such a task may be there"
-    await arriving.node_state.save_pending_import(packed(ALONE, GROWN, *old))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, *old))
     failed_attempts = 0
     real = arriving.replica.propose
 

@@ -17,12 +17,12 @@ from ariacluster import __version__
 from ariacluster.cli.main import main
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.protocol.resources import NamedId
+from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.network_interfaces import Interface
 from ariacluster_node.cluster.mdns.service_info import SERVICE, entry_name, host, to_txt
-from ariacluster_node.cluster.node_state import NodeState
 from ariacluster_node.doctor import __main__, checks, local, multicast, nodes
 from ariacluster_node.doctor.finding import Finding, has_problem, join_names
-from ariacluster_node.doctor.local import Aria2, DataFolder, DownloadFolder, Folder, Lock, Port
+from ariacluster_node.doctor.local import Aria2, DataFolderInfo, DownloadFolder, Folder, Lock, Port
 from ariacluster_node.doctor.multicast import Announcement, MulticastResult, SendResult, parse_announcements
 from ariacluster_node.doctor.nodes import (
     REFUSED,
@@ -82,9 +82,9 @@ def test_settings_finding_names_the_sources(tmp_path: Path) -> None:
 # -- folders
 
 
-def data_folder(folder: dict[str, Any] | None = None, **fields: Any) -> DataFolder:
+def data_folder(folder: dict[str, Any] | None = None, **fields: Any) -> DataFolderInfo:
     default = Folder(path=FOLDER, exists=True, free=9 * GB)
-    return DataFolder(folder=msgspec.structs.replace(default, **folder or {}), **fields)
+    return DataFolderInfo(folder=msgspec.structs.replace(default, **folder or {}), **fields)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def data_folder(folder: dict[str, Any] | None = None, **fields: Any) -> DataFold
         (data_folder({"free": MIN_FREE - 1}), "warning", ["1.00 GB free"]),
     ],
 )
-def test_unusable_data_folder_is_reported(data: DataFolder, state: str, texts: list[str]) -> None:
+def test_unusable_data_folder_is_reported(data: DataFolderInfo, state: str, texts: list[str]) -> None:
     assert_finding(local.evaluate_data(data, "default"), state, *texts)
 
 
@@ -119,7 +119,7 @@ async def test_inspecting_a_data_folder_creates_nothing(tmp_path: Path) -> None:
 
 
 async def test_inspecting_a_locked_data_folder_keeps_the_lock(tmp_path: Path) -> None:
-    state = NodeState(tmp_path)
+    state = DataFolder(tmp_path)
     await state.lock()
     node_id = await state.identity()
     await state.save_membership(MEMBERSHIP)

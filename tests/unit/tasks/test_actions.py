@@ -132,7 +132,7 @@ async def test_nodes_have_name_role_and_state(site: FakeSite, node: SiteNode) ->
     learner = Member(id="l" * 8, name="A first", address="l", port=8000, raft_address="l:8001")
     await site.commit(Register(learner))
     node.node_status.update(StatusReport(node="b" * 8, disk_free=5, aria2_version="1.37.0"))
-    known = {n.name: n for n in node.overview.nodes()}
+    known = {n.name: n for n in node.cluster_status.nodes()}
     assert list(known) == ["A first", "a", "b"]
     assert [(n.role, n.status) for n in known.values()] == [
         ("learner", "offline"),
@@ -148,37 +148,37 @@ async def test_node_without_free_slot_is_busy(site: FakeSite, node: SiteNode) ->
     await site.commit(*(c for i in (A, B, C) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""))))
     for name in "ab":
         node.node_status.update(StatusReport(node=name * 8, download_speed=3, upload_speed=1))
-    assert node.overview.node("b").status == "busy"
-    assert node.overview.node("b").used_slots == 3
-    status = node.overview.status()
+    assert node.cluster_status.node("b").status == "busy"
+    assert node.cluster_status.node("b").used_slots == 3
+    status = node.cluster_status.status()
     assert status.system_load == 50.0, "queued tasks do not count as load"
     assert (status.active_workers, status.total_tasks, status.tasks_by_status["queued"]) == (2, 3, 3)
     assert (status.download_speed, status.upload_speed) == (6, 2)
 
 
 async def test_node_is_found_by_id_or_unique_name(site: FakeSite, node: SiteNode) -> None:
-    assert node.overview.node("b" * 8).name == "b"
-    assert node.overview.node("b").id == "b" * 8
+    assert node.cluster_status.node("b" * 8).name == "b"
+    assert node.cluster_status.node("b").id == "b" * 8
     with pytest.raises(NotFound):
-        node.overview.node("z")
+        node.cluster_status.node("z")
     await site.commit(Register(Member(id="2" * 8, name="b", address="x", port=1, raft_address="x:2")))
     with pytest.raises(Conflict, match="2 nodes"):
-        node.overview.node("b")
+        node.cluster_status.node("b")
 
 
 async def test_status_names_cluster_and_leader(site: FakeSite, node: SiteNode) -> None:
-    cluster = node.overview.status().cluster
+    cluster = node.cluster_status.status().cluster
     assert (cluster.id, cluster.name, cluster.mode) == ("c" * 16, "default", "open")
     assert cluster.leader
     assert (cluster.leader.name, cluster.voters, cluster.members, cluster.has_quorum) == ("a", 2, 2, True)
     site.consensus.cut(node.me.id)
-    cut_off = node.overview.status()
+    cut_off = node.cluster_status.status()
     assert (cut_off.cluster.leader, cut_off.cluster.has_quorum) == (None, False)
     assert cut_off.node.name == node.me.name
 
 
 async def test_node_without_cluster_has_status(site: FakeSite) -> None:
-    status = SiteNode(site, "z", membership=None).overview.status()
+    status = SiteNode(site, "z", membership=None).cluster_status.status()
     assert (status.cluster.id, status.cluster.leader, status.cluster.term) == ("", None, 0)
     assert (status.total_tasks, status.system_load) == (0, 0.0)
 
@@ -336,11 +336,13 @@ async def test_throttled_task_names_server(site: FakeSite, node: SiteNode) -> No
     await site.commit(Fail(A, 1, FailureKind.THROTTLED, 29, "busy", 0.5, retry_after=60_000))
     assert node.task_actions.show(A).failures[0].kind == "throttled"
     assert node.task_actions.show(B).reason == "origin:80 asked for fewer requests. All nodes wait for another 60 s."
-    assert node.overview.status().problems == ["origin:80 asked for fewer requests. All nodes wait for another 60 s."]
+    assert node.cluster_status.status().problems == [
+        "origin:80 asked for fewer requests. All nodes wait for another 60 s."
+    ]
     site.clock.advance(60)
     site.report_from("a", "b")
     assert node.task_actions.show(B).reason == "Waiting for the scheduler."
-    assert node.overview.status().problems == []
+    assert node.cluster_status.status().problems == []
 
 
 # -- drains, limits and problems --------------------------------------------------------------------------------
@@ -351,16 +353,18 @@ async def test_drained_node_shows_remaining_tasks(site: FakeSite, node: SiteNode
     site.report_from("a", "b")
     await site.commit(*(c for i in (A, B) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""), Start(i, 1))))
     await site.commit(Drain(b.id, site.clock.now() + 5_000))
-    known = node.overview.node("b")
+    known = node.cluster_status.node("b")
     assert (known.status, known.tasks_left) == ("draining", 2)
     assert known.drain_until is not None
     assert known.drain_until.timestamp() * 1000 == site.clock.now() + 5_000
     await node.task_actions.move(A, a)
-    assert (node.overview.node("b").used_slots, node.overview.node("b").tasks_left) == (1, 2), "its bytes are there"
+    assert (node.cluster_status.node("b").used_slots, node.cluster_status.node("b").tasks_left) == (1, 2), (
+        "its bytes are there"
+    )
     await site.commit(Start(A, 2), Complete(B, 1, Result(total_bytes=1, file_count=1)))
-    known = node.overview.node("b")
+    known = node.cluster_status.node("b")
     assert (known.status, known.tasks_left) == ("draining", 0)
-    assert node.overview.status().problems == [], "that it can be stopped now is no problem"
+    assert node.cluster_status.status().problems == [], "that it can be stopped now is no problem"
 
 
 async def test_drained_node_counts_waiting_but_not_paused_tasks(site: FakeSite, node: SiteNode) -> None:
@@ -368,7 +372,7 @@ async def test_drained_node_counts_waiting_but_not_paused_tasks(site: FakeSite, 
     await site.commit(*(c for i in (A, B) for c in (Submit(i, SPEC), Assign(i, 1, b.id, ""), Start(i, 1))))
     await site.commit(Fail(A, 1, FailureKind.ORIGIN, 2, "slow", 0.5), Pause(B), Drain(b.id, 0))
     assert (node.task(A).data_node, node.task(B).data_node) == (b.id, b.id)
-    assert node.overview.node("b").tasks_left == 1
+    assert node.cluster_status.node("b").tasks_left == 1
 
 
 async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> None:
@@ -379,7 +383,7 @@ async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> No
         Assign(A, 1, b.id, ""),
     )
     node.node_status.update(StatusReport(node=b.id, disk_free=ROOM, peak_speed=7))
-    known = node.overview.node("b")
+    known = node.cluster_status.node("b")
     assert (known.total_slots, known.status) == (1, "busy")
     assert (known.download_limit, known.upload_limit, known.peak_speed, known.drain_until) == (5, 6, 7, None)
 
@@ -387,16 +391,16 @@ async def test_node_shows_effective_limits(site: FakeSite, node: SiteNode) -> No
 async def test_problem_of_online_node_is_listed(site: FakeSite, node: SiteNode) -> None:
     site.report_from("a")
     site.report_from("b", problem="The disk is full.")
-    assert node.overview.status().problems == ["b takes no tasks: The disk is full."]
+    assert node.cluster_status.status().problems == ["b takes no tasks: The disk is full."]
     site.clock.advance(6)
-    assert node.overview.status().problems == [], "its current status is unknown"
+    assert node.cluster_status.status().problems == [], "its current status is unknown"
 
 
 async def test_low_disk_space_is_listed(site: FakeSite, node: SiteNode) -> None:
     site.report_from("a")
     node.node_status.update(StatusReport(node="b" * 8, disk_free=10**6, disk_total=ROOM))
-    assert node.overview.status().problems == [
+    assert node.cluster_status.status().problems == [
         "b takes no tasks: only 1.00 MB of disk space is free (minimum 1.00 GB)."
     ]
     site.report_from("b")
-    assert node.overview.status().problems == []
+    assert node.cluster_status.status().problems == []

@@ -18,7 +18,7 @@ from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of, is_own_name, is_this_machine
 from ariacluster.protocol.host_check import KnownHosts
-from ariacluster_node.cluster.node_state import Permission
+from ariacluster_node.cluster.data_folder import Permission
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
@@ -40,25 +40,25 @@ HARMLESS_OPTIONS = frozenset(
 """Anybody may change these: they don't decide what the server is asked."""
 
 
-class OwnerLinks:
+class LocalhostLinks:
     """`permissions`: by task id, as last passed to `save`. `lookup` returns the addresses of a name or raises `OSError`; None
-    if names are for a proxy to look up. `names`: those that the owner has given to this machine."""
+    if names are for a proxy to look up. `known_hosts`: the names that the owner has given to this machine."""
 
     def __init__(
         self,
         replica: Replica,
         me: Member,
-        secrets: CredentialStore,
+        credentials: CredentialStore,
         permissions: dict[str, Permission],
         *,
         save: Callable[[dict[str, Permission]], Awaitable[None]],
         lookup: Callable[[str], Awaitable[list[str]]] | None,
-        names: KnownHosts,
+        known_hosts: KnownHosts,
     ) -> None:
-        self._names = names
+        self._known_hosts = known_hosts
         self._replica = replica
         self._me = me
-        self._secrets = secrets
+        self._credentials = credentials
         self._permissions = permissions
         self._from_earlier_runs = set(permissions)
         self._save = save
@@ -112,7 +112,7 @@ class OwnerLinks:
         with suppress(OSError):
             lines = HOSTS_FILE.read_text(errors="replace").lower().splitlines()
             listed = {name for line in lines for name in line.partition("#")[0].split()[1:]}
-        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self._names)]
+        return [host for host in hosts if ip_of(host) is None and (host in listed or host in self._known_hosts)]
 
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
@@ -128,7 +128,7 @@ class OwnerLinks:
 
     def _digest(self, spec: TaskSpec) -> str:
         """Identify what the task sends to its servers. Decrypted, because a merge of clusters changes the key."""
-        spec = self._secrets.decrypt(spec)
+        spec = self._credentials.decrypt(spec)
         options = {key: value for key, value in spec.options.items() if key not in HARMLESS_OPTIONS}
         request = (spec.urls, spec.headers, options, spec.document)
         return hashlib.sha256(msgspec.json.encode(request, order="deterministic")).hexdigest()

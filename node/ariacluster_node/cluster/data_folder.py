@@ -74,11 +74,11 @@ _LOG_FILES = "log-" + "[0-9]" * 12
 """Log segments must exist; a snapshot does not contain this node's vote."""
 
 
-class NodeState:
+class DataFolder:
     """The data folder. `lock` comes first; every failure is a `StartFailed` that names the file and says what to do."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder.absolute()
+    def __init__(self, path: Path) -> None:
+        self.path = path.absolute()
         self._lock: int | None = None
 
     async def lock(self) -> None:
@@ -123,7 +123,7 @@ class NodeState:
 
     def log_folder(self, cluster_id: str) -> Path:
         """Return the folder of that cluster's log."""
-        return self.folder / "raft" / cluster_id
+        return self.path / "raft" / cluster_id
 
     async def save_pending_import(self, pending_import: PendingImport) -> None:
         """Durably save the state to import into another cluster. It applies once that cluster's membership is saved."""
@@ -147,9 +147,9 @@ class NodeState:
 
     def _check(self, membership: Membership | None) -> None:
         if membership is None:
-            if left := next((self.folder / "raft").glob(f"*/{_LOG_FILES}"), None):
+            if left := next((self.path / "raft").glob(f"*/{_LOG_FILES}"), None):
                 raise StartFailed(
-                    f"{left.parent} holds the log of a cluster, but {self.folder / 'membership.json'} is missing. Restore "
+                    f"{left.parent} holds the log of a cluster, but {self.path / 'membership.json'} is missing. Restore "
                     "that file, or start with an empty data folder."
                 )
             return
@@ -183,33 +183,33 @@ class NodeState:
         return kept if kept.target == target else None
 
     def _tidy(self, cluster_id: str) -> None:
-        for folder in (self.folder / "raft").glob("*"):
+        for folder in (self.path / "raft").glob("*"):
             if folder.name != cluster_id:
                 shutil.rmtree(folder, ignore_errors=True)
         self._drop_pending_import(cluster_id)
 
     def _pending_import_path(self, target: str) -> Path:
         """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""
-        return self.folder / f"pending-import-{target}"
+        return self.path / f"pending-import-{target}"
 
     def _drop_pending_import(self, except_target: str) -> None:
-        for path in self.folder.glob("pending-import-*"):
+        for path in self.path.glob("pending-import-*"):
             if path != self._pending_import_path(except_target):
                 path.unlink(missing_ok=True)
 
     def _take(self) -> None:
         if self._lock is not None:
             return
-        path = self.folder / "node.lock"
+        path = self.path / "node.lock"
         try:
-            if not self.folder.is_dir():
-                self.folder.parent.mkdir(parents=True, exist_ok=True)
+            if not self.path.is_dir():
+                self.path.parent.mkdir(parents=True, exist_ok=True)
                 # Keep the mode of an existing folder; the files in it are private anyway.
-                self.folder.mkdir(mode=_PRIVATE_FOLDER)
+                self.path.mkdir(mode=_PRIVATE_FOLDER)
             lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PRIVATE_FILE)
         except OSError as error:
             raise StartFailed(
-                f"The data folder {self.folder} cannot be used: {error.strerror or error}. "
+                f"The data folder {self.path} cannot be used: {error.strerror or error}. "
                 "Change its permissions or give another folder with --data."
             ) from error
         try:
@@ -220,12 +220,12 @@ class NodeState:
             pid = os.pread(lock, 20, 0).decode(errors="replace") or "unknown"
             os.close(lock)
             raise StartFailed(
-                f"The data folder {self.folder} is in use by another node (pid {pid}). "
+                f"The data folder {self.path} is in use by another node (pid {pid}). "
                 "Stop that node or give this one its own folder with --data."
             ) from None
         except OSError as error:
             os.close(lock)
-            raise StartFailed(f"The data folder {self.folder} cannot be locked: {error.strerror or error}.") from error
+            raise StartFailed(f"The data folder {self.path} cannot be locked: {error.strerror or error}.") from error
         self._lock = lock
 
     def _identity(self) -> str:
@@ -234,11 +234,11 @@ class NodeState:
             known = _Identity(node_id=secrets.token_hex(8))
             self._save("identity.json", known)
         elif len(known.node_id) != 16 or not set(known.node_id) <= set("0123456789abcdef"):
-            raise _damaged(self.folder / "identity.json", "no node id of 16 hex digits")
+            raise _damaged(self.path / "identity.json", "no node id of 16 hex digits")
         return known.node_id
 
     def _load(self, name: str, type: type[F]) -> F | None:
-        path = self.folder / name
+        path = self.path / name
         try:
             data = path.read_bytes()
             version = msgspec.json.decode(data, type=_Versioned).v
@@ -258,7 +258,7 @@ class NodeState:
             raise _damaged(path, "not what this program writes") from error
 
     def _save(self, name: str, value: _Identity | _SavedMembership | _LogNote | _SavedPermissions) -> None:
-        path = self.folder / name
+        path = self.path / name
         try:
             write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)
         except OSError as error:

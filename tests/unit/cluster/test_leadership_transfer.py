@@ -1,0 +1,43 @@
+"""Leadership transfers on request."""
+
+import pytest
+
+from ariacluster.domain.errors import Conflict, NoLeader
+from ariacluster.domain.member import Member
+from ariacluster_node.state.commands import Register
+from tests.support.fake_site import FakeSite
+
+N = "n" * 8
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("mno")
+    return site
+
+
+async def test_any_node_hands_over_leadership(site: FakeSite) -> None:
+    await site.nodes["o"].services.leadership.transfer("n", relayed=False)
+    assert site.consensus.leader == N
+    assert ("transfer_leadership", "m:8000") in site.peers.calls
+    await site.nodes["n"].services.leadership.transfer("", relayed=False)
+    assert site.consensus.leader != N
+
+
+async def test_invalid_leadership_transfers_are_refused(site: FakeSite) -> None:
+    leadership = site.nodes["o"].services.leadership
+    with pytest.raises(Conflict, match="already the leader"):
+        await leadership.transfer("m", relayed=False)
+    await site.commit(Register(Member(id="l" * 8, name="l", address="l", port=1, raft_address="l:2")))
+    with pytest.raises(Conflict, match="doesn't vote"):
+        await leadership.transfer("l", relayed=False)
+    with pytest.raises(NoLeader):
+        await leadership.transfer("n", relayed=True)
+    site.consensus.depose()
+    with pytest.raises(NoLeader):
+        await leadership.transfer("n", relayed=False)
+    alone = FakeSite()
+    [node] = await alone.up("m")
+    with pytest.raises(Conflict, match="no other voting node"):
+        await node.services.leadership.transfer("", relayed=False)
