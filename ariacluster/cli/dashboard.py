@@ -225,7 +225,7 @@ def _footer(state: DashboardState, width: int) -> Text:
 
 async def watch_cluster(output: Output, client: NodeClient) -> None:
     """Show the cluster until the user quits; in a pipe, print each change."""
-    if output.kind == "json":
+    if output.format == "json":
         raise typer.BadParameter("`-o json` can't be used here. Use `-o ndjson`.", param_hint="--watch")
     state = await load_dashboard(client)
     if output.live:

@@ -9,18 +9,18 @@ import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 import typer.main
 from typer.core import TyperCommand
 
-from ariacluster.cli.output_format import OutputFormat
-
 if TYPE_CHECKING:
     from ariacluster.cli.output import Output
     from ariacluster.client.client import NodeClient
 
+
+OutputFormat = Literal["table", "json", "ndjson"]
 
 OutputOption = Annotated[
     OutputFormat | None,
@@ -39,6 +39,9 @@ UrlOption = Annotated[
 DebugOption = Annotated[bool, typer.Option("--debug", help="Show tracebacks.")]
 
 
+PROGRAM_NAME_VARIABLE = "ARIACLUSTER_PROG"
+"""This environment variable gives a program the name to show in its help, such as `ariacluster up`."""
+
 COMPLETION_VARIABLE = "_ARIACLUSTER_COMPLETE"
 """A shell sets this environment variable to ask Typer for completions instead of running the command."""
 
@@ -49,13 +52,13 @@ class Invocation:
     """The global options of one run of the program."""
 
     def __init__(self) -> None:
-        self.kind: OutputFormat | None = None
+        self.format: OutputFormat | None = None
         self.url_option: str | None = None
         self.debug = False
 
-    def take(self, kind: OutputFormat | None, url: str | None, debug: bool) -> None:
+    def take(self, output: OutputFormat | None, url: str | None, debug: bool) -> None:
         """Add the options of a group or command. Later ones on the command line override earlier ones."""
-        self.kind = kind or self.kind
+        self.format = output or self.format
         self.url_option = url if url is not None else self.url_option
         self.debug = self.debug or debug
 
@@ -63,7 +66,7 @@ class Invocation:
     def output(self) -> "Output":
         from ariacluster.cli.output import Output
 
-        return Output(self.kind or OutputFormat.TABLE)
+        return Output(self.format or "table")
 
     def client(self) -> "AbstractAsyncContextManager[NodeClient]":
         """Connect to the node given by `--url`, the environment or discovery."""

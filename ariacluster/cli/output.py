@@ -5,17 +5,19 @@ import re
 import sys
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 import msgspec
 from rich.console import Console
 from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.safe_text import json_safe, plain
 from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.problems import problem_of
+
+if TYPE_CHECKING:
+    from ariacluster.cli.framework import OutputFormat
 
 PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""
@@ -31,16 +33,14 @@ def exit_code(error: AriaClusterError) -> int:
 class Output:
     """Prints results to `out` and everything else to `err`."""
 
-    def __init__(
-        self, kind: OutputFormat = OutputFormat.TABLE, out: TextIO | None = None, err: TextIO | None = None
-    ) -> None:
-        self.kind = kind
+    def __init__(self, format: "OutputFormat" = "table", out: TextIO | None = None, err: TextIO | None = None) -> None:
+        self.format = format
         self.out = out or sys.stdout
         self.err = err or sys.stderr
 
     @property
     def for_people(self) -> bool:
-        return self.kind is OutputFormat.TABLE
+        return self.format == "table"
 
     @cached_property
     def console(self) -> Console:
@@ -72,7 +72,7 @@ class Output:
 
     def document(self, value: Any) -> None:
         """Print the result as one JSON document or, with ndjson, one line per item."""
-        if self.kind is OutputFormat.NDJSON:
+        if self.format == "ndjson":
             for item in value if isinstance(value, list) else [value]:
                 self.record(item)
         else:

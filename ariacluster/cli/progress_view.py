@@ -17,7 +17,6 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.follow import FINAL_STATES, View, Watch, follow
 from ariacluster.cli.framework import Invocation
 from ariacluster.cli.output import Output
-from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.render import TASK, UNKNOWN, activity_bar, bar, indent_wrapped, task_state
 from ariacluster.cli.safe_text import elide, plain
 from ariacluster.cli.task_view import locations, why
@@ -60,7 +59,7 @@ class RecordsView:
         pass
 
     def changed(self, task: TaskResource) -> None:
-        if self._output.kind is OutputFormat.NDJSON:
+        if self._output.format == "ndjson":
             self._output.record(task)
 
     def gone(self, task: TaskResource) -> None:
@@ -325,6 +324,6 @@ async def _watch(invocation: Invocation, client: NodeClient, watch: Watch) -> in
         if TEMPORARY_NODE not in os.environ:
             output.say(f"Downloads continue while their nodes are running. To follow them again: {again}")
         raise
-    if output.kind == "json":
+    if output.format == "json":
         output.document(list(watch.tasks.values()))
     return ExitCode.FAILED if watch.failed else ExitCode.DONE

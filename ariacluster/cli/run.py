@@ -111,7 +111,7 @@ async def _find_url(url_option: str | None, output: Output) -> str:
         local = local_url()
         if await is_node(local):
             return local
-        from ariacluster.cli.programs import choose, listen
+        from ariacluster.cli.discovery import choose, listen
 
         nodes = choose(await listen())
     except InvalidInput as error:

@@ -158,7 +158,7 @@ async def _submit_one(
     if verbose:
         if output.for_people:
             print_result(output, task)
-        elif output.kind == "ndjson":
+        elif output.format == "ndjson":
             output.record(task)
     return Added([task], ExitCode.DONE)
 
@@ -195,7 +195,7 @@ class _SubmitReport:
         for task in tasks:
             if self._output.for_people:
                 print_result(self._output, task)
-            elif self._output.kind == "ndjson":
+            elif self._output.format == "ndjson":
                 self._output.record(task)
 
     def refused(self, error: AriaClusterError, item: TaskRequest) -> None:

@@ -69,7 +69,7 @@ class TaskListState:
 
 async def watch_list(output: Output, client: NodeClient, matching: TaskFilter, sort: str) -> None:
     """Show the list until the user quits."""
-    if output.kind == "json":
+    if output.format == "json":
         raise typer.BadParameter("`-o json` can't be used here. Use `-o ndjson`.", param_hint="--watch")
     listing = TaskListState(client, matching, sort)
     rows = output.console.size.height if output.live else routes.MAX_LIMIT

@@ -10,7 +10,7 @@ import structlog
 import typer
 
 import ariacluster_node.system.preload  # noqa: F401
-from ariacluster.cli.framework import program
+from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, program
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster_node import terminal
 from ariacluster_node.node import Node
@@ -112,7 +112,7 @@ def _exit_code(error: StartFailed) -> int:
 def main() -> None:
     """Run `ariacluster-node`. `ariacluster up` runs it, too, under its own name (`ARIACLUSTER_PROG`)."""
     try:
-        app(prog_name=os.environ.get("ARIACLUSTER_PROG", "ariacluster-node"))
+        app(prog_name=os.environ.get(PROGRAM_NAME_VARIABLE, "ariacluster-node"))
     except StartFailed as error:
         sys.stderr.write(f"error: {error.detail}\n")
         sys.exit(_exit_code(error))

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 import typer.main
 
-from ariacluster.cli import programs
+from ariacluster.cli.commands import programs
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import TEMPORARY_NODE

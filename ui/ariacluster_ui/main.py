@@ -15,7 +15,7 @@ import msgspec
 import platformdirs
 import typer
 
-from ariacluster.cli.framework import program
+from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, program
 from ariacluster.client.address import LOCAL, local_url
 from ariacluster.domain.errors import InvalidInput, StartFailed
 from ariacluster.domain.member import host_port
@@ -159,7 +159,7 @@ def _end_with_parent() -> None:
 
 def main() -> None:
     try:
-        cli(prog_name=os.environ.get("ARIACLUSTER_PROG", "ariacluster-ui"))  # `ariacluster ui` sets its own name
+        cli(prog_name=os.environ.get(PROGRAM_NAME_VARIABLE, "ariacluster-ui"))
     except StartFailed as error:
         sys.stderr.write(f"error: {error.detail}\n")
         sys.exit(1)

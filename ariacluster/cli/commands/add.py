@@ -162,12 +162,12 @@ async def add(
 async def _submit(invocation: Invocation, requests: list[TaskRequest], watch: bool) -> int:
     output = invocation.output
     async with invocation.client() as client:
-        return_tasks = watch or output.kind == "json"
+        return_tasks = watch or output.format == "json"
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
         if watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks) or added.code
-    if output.kind == "json":
+    if output.format == "json":
         output.document(added.tasks)
     return added.code

@@ -74,7 +74,7 @@ async def events(
     has its number in `seq`; pass it to `--since` to continue.
     """
     output = invocation.output
-    if follow and output.kind == "json":
+    if follow and output.format == "json":
         raise typer.BadParameter("`-o json` can't be used here. Use `-o ndjson`.", param_hint="--follow")
     after, begin = _parse_since(since)
     kinds = [part for text in kind or [] for part in text.split(",") if part]
@@ -84,7 +84,7 @@ async def events(
         if limit is None and since is None:
             limit = DEFAULT_LIMIT
         found = await _past_entries(client, task, node, kinds, after, begin, limit)
-        if output.kind == "json":
+        if output.format == "json":
             output.document(found)
             return
         _print_entries(output, found)

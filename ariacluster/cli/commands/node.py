@@ -159,7 +159,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
     try:
         while True:
             sentence = drain_sentence(node)
-            if sentence != printed and output.kind != "json":
+            if sentence != printed and output.format != "json":
                 _print_drain(invocation, node)
             printed = sentence
             if node.drain_until is None:
@@ -177,7 +177,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
     except asyncio.CancelledError:
         output.say(f"{node.name} continues to drain. To stop it: ariacluster node undrain {node.name}")
         raise
-    if output.kind == "json":
+    if output.format == "json":
         output.document(node)
     return ExitCode.DONE
 

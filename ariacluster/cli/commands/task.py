@@ -78,7 +78,7 @@ async def ls(
             await watch_list(output, client, matching, sort)
             return
         tasks, total = await _list_tasks(invocation, client, matching, sort, None if everything else limit)
-    if output.kind == "ndjson":
+    if output.format == "ndjson":
         return
     if not output.for_people:
         output.document(tasks)
@@ -110,7 +110,7 @@ async def _list_tasks(
             more=more,
         )
         tasks = page.tasks if limit is None else page.tasks[: limit - len(found)]
-        if invocation.output.kind == "ndjson":
+        if invocation.output.format == "ndjson":
             invocation.output.document(tasks)
         found.extend(tasks)
         more = page.more

@@ -413,10 +413,10 @@ async def _for_each(
                 failed = failed or ExitCode.FAILED
                 continue
             results.append(result)
-            if output.kind == "ndjson":
+            if output.format == "ndjson":
                 output.record(result)
             elif output.for_people:
                 print_result(output, result)
-    if output.kind == "json":
+    if output.format == "json":
         output.document(results)
     return failed

@@ -12,9 +12,8 @@ import typer
 from rich.text import Text
 
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import program
+from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, OutputFormat, program
 from ariacluster.cli.output import Output
-from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.render import Icon, indent_wrapped
 from ariacluster.cli.safe_text import plain
 from ariacluster_node.doctor.checks import Doctor
@@ -69,7 +68,7 @@ def check(
     config_file: Annotated[Path | None, typer.Option("--config", help="A TOML file with these settings.")] = None,
     output: Annotated[
         OutputFormat, typer.Option("-o", "--output", help="Output format.", show_default="table")
-    ] = OutputFormat.TABLE,
+    ] = "table",
 ) -> None:
     """Check this machine and its connections to other nodes, and suggest how to solve problems.
 
@@ -98,11 +97,11 @@ async def _run(doctor: Doctor, output: Output) -> int:
             findings.append(finding)
             if output.for_people:
                 output.lines(format_finding(finding, output.width))
-            elif output.kind is OutputFormat.NDJSON:
+            elif output.format == "ndjson":
                 output.record(finding)
     if output.for_people:
         output.sentence(summarize(findings))
-    elif output.kind is OutputFormat.JSON:
+    elif output.format == "json":
         output.document(findings)
     code = ExitCode.FAILED if has_problem(findings) else ExitCode.DONE
     if doctor.timed_out:
@@ -124,7 +123,7 @@ def _progress(output: Output) -> Iterator[Callable[[str], None]]:
 
 def main() -> None:
     """Run the command. `ariacluster doctor` passes its name in the environment, for usage messages."""
-    app(prog_name=os.environ.get("ARIACLUSTER_PROG", "python -m ariacluster_node.doctor"))
+    app(prog_name=os.environ.get(PROGRAM_NAME_VARIABLE, "python -m ariacluster_node.doctor"))
 
 
 if __name__ == "__main__":

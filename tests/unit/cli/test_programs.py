@@ -1,112 +1,75 @@
-"""Finding a node by mDNS when none runs on this machine."""
+"""`up`, `ui` and `doctor` start other programs with the same arguments."""
 
-import asyncio
-import secrets
+import os
+import sys
+from pathlib import Path
 
 import pytest
 
-from ariacluster.cli import programs
-from ariacluster.cli import run as cli_run
+from ariacluster.cli.commands import programs
+from ariacluster.cli.commands.programs import NODE_PROGRAM
 from ariacluster.cli.main import main
-from ariacluster.cli.programs import DiscoveredNode, choose, listen
-from ariacluster.client.address import is_node
-from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.system.node_info import NodeInfo
-from tests.support.fake_node import FakeNode
-from tests.support.processes import until
-
-NAS = DiscoveredNode("nas", "home", "c1", "http://192.0.2.7:8000")
-PI = DiscoveredNode("pi", "home", "c1", "http://192.0.2.8:8000")
-FRESH = DiscoveredNode("fresh", "home", "", "http://192.0.2.9:8000")
-LAB = DiscoveredNode("lab1", "lab", "c2", "http://192.0.2.10:8000")
 
 
-def test_choose_prefers_members_of_a_cluster() -> None:
-    assert choose([PI, NAS, FRESH]) == [NAS, PI]
-    assert choose([FRESH]) == [FRESH], "it will say that it is still starting"
-    assert choose([]) == []
+class Started(Exception):
+    """In the place of the process that would be another one now."""
 
 
-def test_choose_rejects_several_clusters() -> None:
-    with pytest.raises(InvalidInput, match=r"home \(nas, http://192.0.2.7:8000\), lab \(lab1, ") as caught:
-        choose([NAS, LAB])
-    assert caught.value.field == "--url"
+@pytest.mark.parametrize(
+    "arguments",
+    [[], ["--help"], ["--name", "a b", "--", "-x", "--url"], ["-abc", "up", "--port=1"], ["-o", "json", "--version"]],
+)
+def test_up_passes_all_arguments_on(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[str] = []
+
+    def execv(program: str, given: list[str]) -> None:
+        seen[:] = [program, *given, os.environ["ARIACLUSTER_PROG"]]
+        raise Started
+
+    monkeypatch.setenv("ARIACLUSTER_PROG", "")
+    monkeypatch.setattr(os, "execv", execv)
+    monkeypatch.setattr(programs, "find", lambda _: "/bin/node-program")
+    with pytest.raises(Started):
+        main(["up", *arguments])
+    assert seen == ["/bin/node-program", "/bin/node-program", *arguments, "ariacluster up"]
 
 
-async def test_listen_finds_a_node_by_mdns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes of other tests may answer first and end the wait, as other clusters on a LAN do."""
-    monkeypatch.setattr(programs, "DISCOVERY_TIME", 10.0)  # it returns soon after the first answer
-    name = f"heard-{secrets.token_hex(4)}"
-    own = NodeInfo(
-        node_id=secrets.token_hex(8), node_name=name, cluster_name="n", cluster_id="c", address="127.0.0.1", port=4242
-    )
-    discovery = ZeroconfDiscovery("127.0.0.1")
-    await discovery.start(own)
+def test_ui_passes_the_url_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[str] = []
 
-    async def is_found() -> bool:
-        return DiscoveredNode(name, "n", "c", "http://127.0.0.1:4242") in await listen()
+    def execv(program: str, given: list[str]) -> None:
+        seen[:] = [*given, os.environ["ARIACLUSTER_PROG"]]
+        raise Started
 
-    try:
-        await until(is_found, "the node is found", timeout=30)
-    finally:
-        await discovery.stop()
+    monkeypatch.setenv("ARIACLUSTER_PROG", "")
+    monkeypatch.setattr(os, "execv", execv)
+    monkeypatch.setattr(programs, "find", lambda name: f"/bin/{name}")
+    for arguments in (["ui", "--url", "http://nas:8000", "--help"], ["--url", "http://nas:8000", "ui", "--help"]):
+        with pytest.raises(Started):
+            main(arguments)
+        assert seen == ["/bin/ariacluster-ui", "--url", "http://nas:8000", "--help", "ariacluster ui"]
 
 
-async def test_listen_without_node_package_finds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(programs, "node_module_command", lambda module: ["/nowhere/python", module])
-    assert await listen() == []
-    monkeypatch.setattr(programs, "node_module_command", lambda module: ["/bin/sh", "-c", "echo noise; exit 1"])
-    assert await listen() == []
+def test_find_prefers_the_program_installed_with_this_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("beside", "path"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / NODE_PROGRAM).write_text("#!/bin/sh\n")
+        (tmp_path / name / NODE_PROGRAM).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "path"))
+    monkeypatch.setattr(sys, "argv", ["/nowhere/ariacluster"])
+    monkeypatch.setattr("sysconfig.get_path", lambda _: "/nowhere")
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "beside" / "python"))
+    assert programs.find(NODE_PROGRAM) == str(tmp_path / "beside" / NODE_PROGRAM)
+    monkeypatch.setattr(sys, "executable", "/nowhere/python")
+    assert programs.find(NODE_PROGRAM) == str(tmp_path / "path" / NODE_PROGRAM)
 
 
-@pytest.mark.parametrize(("server", "expected"), [("ariacluster", True), ("nginx", False)])
-async def test_other_server_is_not_mistaken_for_a_node(server: str, expected: bool) -> None:
-    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.readuntil(b"\r\n\r\n")
-        writer.write(f"HTTP/1.1 200 OK\r\nServer: {server}\r\nContent-Length: 0\r\n\r\n".encode())
-        writer.close()
-
-    async with await asyncio.start_server(respond, "127.0.0.1", 0) as listening:
-        url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
-        assert await is_node(url) is expected
-    assert not await is_node(url)
-    assert not await is_node("http://no-such-host.invalid")
-
-
-async def test_command_uses_a_node_found_by_mdns(
+def test_missing_program_is_reported_in_one_sentence(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-
-    monkeypatch.delenv("ARIACLUSTER_URL", raising=False)
-    received: list[DiscoveredNode] = []
-
-    async def find_nearby() -> list[DiscoveredNode]:
-        return received
-
-    async def only_fake(url: str) -> bool:
-        return url == fake.url
-
-    monkeypatch.setattr(programs, "listen", find_nearby)
-    monkeypatch.setattr(cli_run, "is_node", only_fake)
-    monkeypatch.setattr(cli_run, "local_url", lambda: "http://127.0.0.1:1")
-
-    async def run(*arguments: str) -> int:
-        return await asyncio.to_thread(main, arguments)
-
-    async with FakeNode() as fake:
-        received[:] = [
-            DiscoveredNode("alpha", "home", "c1", "http://127.0.0.1:2"),
-            DiscoveredNode("beta", "home", "c1", fake.url),
-        ]
-        assert await run("cluster", "status") == 0
-        out, err = capsys.readouterr()
-        assert "alpha" in out and err == f"No node on this machine. Using beta at {fake.url}.\n"
-        assert await run("cluster", "status", "-o", "json") == 0
-        assert capsys.readouterr().err == "", "a script hears of it only what it asked for"
-        received.append(LAB)
-        assert await run("cluster", "status") == 2
-        assert "several clusters" in capsys.readouterr().err
-        received.clear()
-        assert await run("cluster", "status") == 3
-        assert "ariacluster up" in capsys.readouterr().err
+    monkeypatch.setattr(programs, "find", lambda _: None)
+    assert main(["up"]) == 1
+    assert capsys.readouterr().err.startswith("error: The program ariacluster-node is not installed")
+    monkeypatch.setattr(programs, "find", lambda _: "/nowhere/ariacluster-node")
+    assert main(["up"]) == 1
+    assert "No such file" in capsys.readouterr().err

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from rich.cells import cell_len
 
 from ariacluster.cli.output import Output
-from ariacluster.cli.output_format import OutputFormat
 from ariacluster.cli.render import Cell, Column, table
 from ariacluster.cli.safe_text import elide, json_safe, plain
 
@@ -87,7 +86,7 @@ def test_table_rows_fit_the_width(rows: list[tuple[str, str]], width: int) -> No
 @given(NASTY)
 def test_console_ignores_markup(text: str) -> None:
     out = io.StringIO()
-    output = Output(OutputFormat.TABLE, out, out)
+    output = Output("table", out, out)
     output.lines(table([Column("NAME")], [[Cell("a" + text)]], 1000, titles=False))
     output.note(text)
     assert out.getvalue() == f"a{plain(text)}\n{plain(text)}\n"

@@ -1,0 +1,99 @@
+"""`up`, `ui` and `doctor`: each replaces this process with another program, which this package must not import."""
+
+import importlib.util
+import os
+import shutil
+import sys
+import sysconfig
+from pathlib import Path
+from typing import Any, NoReturn
+
+import typer
+from typer.core import TyperCommand
+
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, example_text, invocation_of
+from ariacluster.domain.errors import StartFailed
+
+NODE_PROGRAM = "ariacluster-node"
+NODE_PACKAGE = "ariacluster_node"
+
+
+class PassThroughCommand(TyperCommand):
+    """A command that doesn't parse its arguments, not even `--help` and `--`."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        ctx.args = list(args)
+        return list(args)
+
+
+def add_to(app: typer.Typer) -> None:
+    for run, owner, example in (
+        (up, "node", "ariacluster up --tag place=attic"),
+        (ui, "web app", "ariacluster ui --url http://nas:8000"),
+        (doctor, "node", "ariacluster doctor --config /etc/ariacluster/node.toml"),
+    ):
+        options, epilog = f"[OPTIONS of the {owner}]", example_text([example])
+        app.command(cls=PassThroughCommand, add_help_option=False, options_metavar=options, epilog=epilog)(run)
+
+
+def up(ctx: typer.Context) -> None:
+    """Start a node on this machine.
+
+    `ariacluster up --help` lists its options.
+    """
+    _execute(ctx, [_require(ctx, NODE_PROGRAM)])
+
+
+def ui(ctx: typer.Context) -> None:
+    """Open the cluster in the browser.
+
+    Only needed on machines without a node: a node serves its own web app. `ariacluster ui --help` lists the options.
+    """
+    url = invocation_of(ctx).url_option
+    _execute(ctx, [_require(ctx, "ariacluster-ui"), *([] if url is None else ["--url", url])])
+
+
+def doctor(ctx: typer.Context) -> None:
+    """Find problems with this machine and its network.
+
+    It says how to fix them. `ariacluster doctor --help` lists its options.
+    """
+    if importlib.util.find_spec(NODE_PACKAGE) is None:
+        _fail(ctx, "The node program is not installed.")
+    output_format = invocation_of(ctx).format
+    _execute(ctx, [*node_module_command("doctor"), *(["-o", output_format] if output_format else [])])
+
+
+def node_module_command(module: str) -> list[str]:
+    """Return the start of the command line that runs a module of the node package."""
+    # -P: don't import modules from the current folder.
+    return [sys.executable, "-P", "-m", f"{NODE_PACKAGE}.{module}"]
+
+
+def find(program: str) -> str | None:
+    """Return the path of a program: the one installed with this one, else the one on `$PATH`."""
+    folders = [Path(sys.executable).parent, Path(sys.argv[0]).resolve().parent, Path(sysconfig.get_path("scripts"))]
+    for folder in folders:
+        candidate = folder / program
+        if os.access(candidate, os.X_OK) and candidate.is_file():
+            return str(candidate)
+    return shutil.which(program)
+
+
+def _require(ctx: typer.Context, program: str) -> str:
+    return find(program) or _fail(ctx, f"The program {program} is not installed.")
+
+
+def _execute(ctx: typer.Context, command: list[str]) -> NoReturn:
+    """Replace this process with `command`, followed by the user's arguments."""
+    os.environ[PROGRAM_NAME_VARIABLE] = f"ariacluster {ctx.info_name}"
+    try:
+        os.execv(command[0], [*command, *ctx.args])
+    except OSError as error:
+        _fail(ctx, f"Can't start {command[0]}: {error.strerror}.")
+
+
+def _fail(ctx: typer.Context, reason: str) -> NoReturn:
+    invocation_of(ctx).output.problem(StartFailed(f"{reason} Reinstall ariacluster."))
+    raise typer.Exit(ExitCode.FAILED)
