@@ -14,12 +14,12 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.follow import FINAL_STATES, View, Watch, follow
 from ariacluster.cli.framework import Invocation
 from ariacluster.cli.output import Output
 from ariacluster.cli.render import TASK, UNKNOWN, activity_bar, bar, indent_wrapped, task_state
 from ariacluster.cli.safe_text import elide, plain
 from ariacluster.cli.task_view import locations, why
+from ariacluster.cli.task_watch import FINAL_STATES, View, Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.resources import TaskResource
 

@@ -13,7 +13,7 @@ from ariacluster.cli.fullscreen import show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.safe_text import elide
-from ariacluster.cli.task_filters import describe_filter
+from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_view import task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError

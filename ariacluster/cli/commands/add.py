@@ -1,23 +1,61 @@
-"""`add`: add downloads."""
+"""`add`: read URLs, files and lists, and submit them in batches."""
 
-from typing import Annotated
+import codecs
+import gzip
+import os
+import re
+import sys
+import zlib
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
 
+import msgspec
 import typer
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
+from ariacluster import units
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
+from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation, command
-from ariacluster.cli.progress_view import watch_tasks
-from ariacluster.cli.submit import (
-    PRIORITIES,
-    TaskRequest,
-    parse_copies,
-    parse_pairs,
-    parse_start_time,
-    requests_for_urls,
-    requests_from_file,
-    submit,
-)
-from ariacluster.protocol.requests import TaskCreate
+from ariacluster.cli.output import Output, exit_code
+from ariacluster.cli.progress_view import print_result, watch_tasks
+from ariacluster.cli.task_options import ARGUMENTS, PRIORITIES, parse_copies, parse_pairs, parse_start_time
+from ariacluster.cli.task_view import locations
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
+from ariacluster.domain.pasted_links import find_links
+from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.protocol.input_file import InputEntry, parse
+from ariacluster.protocol.problems import error_from
+from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.protocol.resources import TaskResource
+
+MAX_TASKS = 1_000
+"""Per request: about a second of work for a small node, so that the progress bar moves."""
+
+MAX_BYTES = 900_000
+"""Per request; nodes accept at most 1 MiB."""
+
+MAX_SHOWN = 20
+"""Number of added tasks and of errors that are listed one by one."""
+
+
+class TaskRequest(NamedTuple):
+    """A task to add, and how to name it in errors: its link, its file, or its line in a list. `skipped`: options in the list
+    that the cluster sets itself."""
+
+    task: TaskCreate
+    source: str
+    skipped: Sequence[str] = ()
+
+
+class Added(NamedTuple):
+    """The result: the tasks, if requested, and the exit code."""
+
+    tasks: list[TaskResource]
+    code: int
 
 
 def add_to(app: typer.Typer) -> None:
@@ -156,10 +194,6 @@ async def add(
         raise typer.BadParameter("Can't be used with several URLs.", param_hint="--out" if out else "--checksum")
     if not requests:
         invocation.output.note("The list is empty. Nothing was added.")
-    return await _submit(invocation, requests, watch)
-
-
-async def _submit(invocation: Invocation, requests: list[TaskRequest], watch: bool) -> int:
     output = invocation.output
     async with invocation.client() as client:
         return_tasks = watch or output.format == "json"
@@ -171,3 +205,248 @@ async def _submit(invocation: Invocation, requests: list[TaskRequest], watch: bo
     if output.format == "json":
         output.document(added.tasks)
     return added.code
+
+
+async def submit(
+    client: NodeClient,
+    requests: Sequence[TaskRequest],
+    output: Output,
+    *,
+    return_tasks: bool,
+    verbose: bool = True,
+    accept_duplicates: bool = False,
+) -> Added:
+    """Submit tasks in batches and print the errors; with `verbose` also the added tasks. With `accept_duplicates`, return
+    the existing task instead of an error.
+
+    Stops if no node or no leader is reachable, and prints how many tasks were added.
+    """
+    if skipped := sorted({option for item in requests for option in item.skipped}):
+        output.note(f"Skipped options that the cluster sets itself: {', '.join(skipped)}.")
+    if len(requests) == 1:
+        return await _submit_one(client, requests[0], output, verbose=verbose, accept_duplicates=accept_duplicates)
+    report = _SubmitReport(output, len(requests), verbose=verbose)
+    tasks: list[TaskResource] = []
+    count = 0
+    with report:
+        for batch in batches(requests):
+            try:
+                answer = await client.submit_all([item.task for item in batch])
+            except AriaClusterError as error:
+                report.interrupted(error, count, batch)
+                return Added(tasks, exit_code(error))
+            ids = [item.id for item in answer.results if item.id is not None]
+            for item, result in zip(batch, answer.results, strict=True):
+                if result.problem is not None:
+                    refusal = error_from(result.problem)
+                    if accept_duplicates and isinstance(refusal, Duplicate) and refusal.task:
+                        ids.append(refusal.task)
+                    else:
+                        report.refused(refusal, item)
+            count += len(ids)
+            if ids and (return_tasks or report.lists_tasks):
+                found = await client.tasks_by_id(ids)
+                added = [found[task_id] for task_id in ids if task_id in found]
+                tasks.extend(added)
+                report.added(added)
+            report.advance(len(batch))
+    report.finish(count)
+    return Added(tasks, ExitCode.FAILED if report.refusals else ExitCode.DONE)
+
+
+def batches(requests: Sequence[TaskRequest]) -> Iterator[Sequence[TaskRequest]]:
+    """Split the tasks into batches that a node accepts."""
+    start, size = 0, 0
+    for position, item in enumerate(requests):
+        # A .torrent or Metalink file gets a request of its own.
+        is_link = item.task.torrent is None and item.task.metalink is None
+        more = len(msgspec.json.encode(item.task)) if is_link else MAX_BYTES
+        if position > start and (position - start >= MAX_TASKS or size + more > MAX_BYTES):
+            yield requests[start:position]
+            start, size = position, 0
+        size += more
+    if start < len(requests):
+        yield requests[start:]
+
+
+async def _submit_one(
+    client: NodeClient, item: TaskRequest, output: Output, *, verbose: bool, accept_duplicates: bool
+) -> Added:
+    try:
+        task = await client.submit(item.task)
+    except AriaClusterError as error:
+        if item.task.copies and isinstance(error, Duplicate) and error.task:
+            task = await client.edit(error.task, TaskPatch(copies=item.task.copies))
+            output.note(
+                f"This download is already in the list ({task.id}). Its number of copies is now: {task.copies}."
+            )
+            return Added([task], ExitCode.DONE)
+        if accept_duplicates and isinstance(error, Duplicate) and error.task:
+            output.note("This download is already in the list.")
+            return Added([await client.task(error.task)], ExitCode.DONE)
+        output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
+        if isinstance(error, Duplicate) and error.task and output.for_people:
+            place = ", ".join(locations(await client.task(error.task)))
+            output.note(f"The file is at {place}" if place else f"To follow it: ariacluster task watch {error.task}")
+        return Added([], exit_code(error))
+    if task.source and output.for_people:
+        output.note("The cluster has this file. It is copied over the LAN unless it has changed on the server.")
+    if verbose:
+        if output.for_people:
+            print_result(output, task)
+        elif output.format == "ndjson":
+            output.record(task)
+    return Added([task], ExitCode.DONE)
+
+
+class _SubmitReport:
+    """Prints the results of many tasks: one line each if they are few, a progress bar if they are many."""
+
+    def __init__(self, output: Output, total: int, *, verbose: bool) -> None:
+        self._output = output
+        self._total = total
+        self._verbose = verbose
+        self.lists_tasks = verbose and (total <= MAX_SHOWN or not output.for_people)
+        """Whether each added task is printed."""
+        self.refusals = 0
+        self._duplicates = 0
+        self._bar: Progress | None = None
+
+    def __enter__(self) -> None:
+        if self._output.live and self._total > MAX_TASKS:
+            self._bar = _bar(self._output, self._total)
+            self._bar.start()
+
+    def __exit__(self, *_: object) -> None:
+        if self._bar is not None:
+            self._bar.stop()
+
+    def advance(self, number: int) -> None:
+        if self._bar is not None:
+            self._bar.advance(self._bar.task_ids[0], number)
+
+    def added(self, tasks: list[TaskResource]) -> None:
+        if not self.lists_tasks:
+            return
+        for task in tasks:
+            if self._output.for_people:
+                print_result(self._output, task)
+            elif self._output.format == "ndjson":
+                self._output.record(task)
+
+    def refused(self, error: AriaClusterError, item: TaskRequest) -> None:
+        self.refusals += 1
+        self._duplicates += isinstance(error, Duplicate)
+        if self.refusals <= MAX_SHOWN or not self._output.for_people:
+            self._output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
+
+    def interrupted(self, error: AriaClusterError, added: int, batch: Sequence[TaskRequest]) -> None:
+        """Print an error that ends the submission. The node may have accepted `batch` if only its answer was lost."""
+        self._output.problem(error, about={"url": batch[0].source})
+        self._output.note(
+            f"At least {units.format_count(added)} of {units.format_count(self._total)} tasks were added. "
+            "Run the same command again to add the rest: duplicates are skipped."
+        )
+
+    def finish(self, added: int) -> None:
+        if self._verbose and self._total > MAX_SHOWN:
+            text = f"{units.plural(added, 'task')} added"
+            if self.refusals:
+                text += f", {units.format_count(self.refusals)} not added"
+            if self._duplicates:
+                text += f", {units.format_count(self._duplicates)} of them duplicates"
+            if self.refusals > MAX_SHOWN:
+                text += f" (the first {MAX_SHOWN} are shown)"
+            self._output.note(f"{text}.")
+
+
+def _bar(output: Output, total: int) -> Progress:
+    columns = (TextColumn("adding"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    bar = Progress(*columns, console=output.err_console, transient=True)
+    bar.add_task("", total=total)
+    return bar
+
+
+def _with_hint(error: AriaClusterError) -> AriaClusterError:
+    """Return the error with a hint at `--force` if the task is a duplicate."""
+    if not isinstance(error, Duplicate):
+        return error
+    text = error.detail if error.task is None or error.task in error.detail else f"{error.detail} ({error.task})"
+    # The node names the field of the API.
+    text, named = re.subn(r"(?<![-\w])force\b", "--force", text)
+    return Duplicate(text if named else f"{text} Use --force to add it anyway.", field=error.field, task=error.task)
+
+
+DOCUMENTS = {".torrent": "torrent", ".metalink": "metalink", ".meta4": "metalink"}
+"""Files that describe downloads, by suffix, and their field in the API."""
+
+
+def requests_for_urls(sources: Sequence[str], mirrors: Sequence[str], common: TaskCreate) -> list[TaskRequest]:
+    """Return one task per source or, with mirrors, one for all links."""
+    if mirrors:
+        if len(sources) != 1 or _document_kind(sources[0]):
+            raise typer.BadParameter("`--mirror` works with a single URL only.", param_hint="--mirror")
+        return [TaskRequest(msgspec.structs.replace(common, urls=[*sources, *mirrors]), sources[0])]
+    return [_request_for(source, common) for source in sources]
+
+
+def _request_for(source: str, common: TaskCreate) -> TaskRequest:
+    """Return the task for a link, or for a .torrent or Metalink file on this machine."""
+    kind = _document_kind(source)
+    if kind is None:
+        if not find_links(source) and Path(source).is_file():
+            raise typer.BadParameter(
+                f"{source} is a local file. To add the links in it, use `--input-file {source}`.", param_hint="URL"
+            )
+        return TaskRequest(msgspec.structs.replace(common, url=source), source)
+    try:
+        size = Path(source).expanduser().stat().st_size
+        if size > MAX_DOCUMENT:
+            raise typer.BadParameter(
+                f"{source} is too large ({size:,} bytes; limit {MAX_DOCUMENT:,}).", param_hint="URL"
+            )
+        content = Path(source).expanduser().read_bytes()
+    except OSError as error:
+        raise typer.BadParameter(f"Can't read {source}: {error.strerror}.", param_hint="URL") from None
+    fields: dict[str, Any] = {kind: b64encode(content).decode()}
+    return TaskRequest(msgspec.structs.replace(common, **fields), source)
+
+
+def _document_kind(source: str) -> str | None:
+    """Return `torrent` or `metalink` for the name of such a file, else None."""
+    return None if find_links(source) else DOCUMENTS.get(Path(source).suffix.lower())
+
+
+def requests_from_file(path: str, common: TaskCreate) -> list[TaskRequest]:
+    """Return the tasks in a list. Options in the list override those of the command line."""
+    try:
+        entries = parse(_read(path))
+    except InvalidInput as error:
+        raise typer.BadParameter(error.detail, param_hint="--input-file") from None
+    name = "stdin" if path == "-" else path
+    return [
+        TaskRequest(_task_of(entry, common), f"{name}:{entry.line}: {entry.urls[0]}", entry.skipped)
+        for entry in entries
+    ]
+
+
+def _task_of(entry: InputEntry, common: TaskCreate) -> TaskCreate:
+    """Return the task for an entry of a list. aria2's sessions list torrents and Metalinks by their paths."""
+    task, source = entry.to_task(common), entry.urls[0]
+    if _document_kind(source) and os.path.isfile(source):
+        return _request_for(source, msgspec.structs.replace(task, urls=None, out=None)).task
+    return task
+
+
+def _read(path: str) -> str:
+    try:
+        data = sys.stdin.buffer.read() if path == "-" else Path(path).expanduser().read_bytes()
+        if path.endswith(".gz"):  # aria2 compresses a session with such a name
+            data = gzip.decompress(data)
+        return data.decode("utf-16" if data.startswith(codecs.BOM_UTF16_LE) else "utf-8")  # PowerShell writes UTF-16
+    except (gzip.BadGzipFile, EOFError, zlib.error):
+        raise typer.BadParameter(f"{path} is not a complete gzip file.", param_hint="--input-file") from None
+    except OSError as error:
+        raise typer.BadParameter(f"Can't read {path}: {error.strerror}.", param_hint="--input-file") from None
+    except UnicodeDecodeError:
+        raise typer.BadParameter(f"{path} is not a UTF-8 text file.", param_hint="--input-file") from None

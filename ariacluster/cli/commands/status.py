@@ -31,7 +31,7 @@ async def status(
     output = invocation.output
     async with invocation.client() as client:
         if watch:
-            from ariacluster.cli.dashboard import watch_cluster
+            from ariacluster.cli.status_watch import watch_cluster
 
             await watch_cluster(output, client)
             return

@@ -13,8 +13,9 @@ from ariacluster.cli.framework import Invocation, Work, command
 from ariacluster.cli.output import exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
-from ariacluster.cli.submit import ARGUMENTS, PRIORITIES, parse_copies, parse_pairs, parse_start_time
-from ariacluster.cli.task_filters import (
+from ariacluster.cli.task_options import (
+    ARGUMENTS,
+    PRIORITIES,
     NodeOption,
     SearchOption,
     StateOption,
@@ -22,6 +23,9 @@ from ariacluster.cli.task_filters import (
     describe_filter,
     filter_of,
     ids_of,
+    parse_copies,
+    parse_pairs,
+    parse_start_time,
 )
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader

@@ -1,17 +1,33 @@
-"""Options that select tasks, shared by lists and actions."""
+"""Options that several commands share: those that select tasks, and those that set their fields."""
 
+import re
 import sys
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from typing import Annotated
 
 import typer
 
+from ariacluster import units
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
-from ariacluster.domain.task import FINAL, TaskState
-from ariacluster.protocol.requests import TaskFilter
+from ariacluster.domain.task import FINAL, Copies, Priority, TaskState
+from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
+PRIORITIES = tuple(priority.name.lower() for priority in Priority)
+
+ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_fields__} | {
+    "url": "URL",
+    "urls": "URL",
+    "torrent": "URL",
+    "metalink": "URL",
+    "options": "--option",
+    "headers": "--header",
+    "tags": "--tag",
+    "prefer_tags": "--prefer-tag",
+}
+"""Fields of a task in the API, and their command line options."""
 
 
 def _complete_states(incomplete: str) -> list[str]:
@@ -79,3 +95,34 @@ def ids_of(refs: Iterable[str]) -> list[str]:
     for ref in refs:
         ids.extend(sys.stdin.read().split() if ref == "-" else [ref])
     return list(dict.fromkeys(ids))
+
+
+def parse_pairs(pairs: Iterable[str], hint: str) -> dict[str, str]:
+    """Parse `KEY=VALUE` pairs."""
+    found = {}
+    for text in pairs:
+        key, equals, value = text.partition("=")
+        if not equals or not key:
+            raise typer.BadParameter(f"{text!r} is not KEY=VALUE.", param_hint=hint)
+        found[key] = value
+    return found
+
+
+def parse_copies(text: str | None) -> Copies | None:
+    """Parse the value of `--copies`."""
+    if not text:
+        return None
+    if text == "all":
+        return "all"
+    if not re.fullmatch("[1-9][0-9]{0,2}", text):
+        raise typer.BadParameter(f"{text!r} is neither a number from 1 to 999 nor 'all'.", param_hint="--copies")
+    return int(text)
+
+
+def parse_start_time(text: str, hint: str) -> datetime:
+    """Parse the value of `--not-before`."""
+    if (when := units.parse_time(text, datetime.now(UTC))) is None:
+        raise typer.BadParameter(
+            f"{text!r} is not a time. Examples: 2026-12-24T18:00, 22:00, 2h (in two hours).", param_hint=hint
+        )
+    return when

@@ -6,9 +6,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli import follow as watching
-from ariacluster.cli.follow import Watch, follow
+from ariacluster.cli import task_watch as watching
 from ariacluster.cli.progress_view import block, detail, finished_lines
+from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader

@@ -1,4 +1,4 @@
-"""Follow tasks until they finish."""
+"""`task watch` and `add --watch`: poll tasks until they finish. `progress_view` draws them."""
 
 import asyncio
 import time

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli.submit import MAX_BYTES, MAX_TASKS, TaskRequest, batches
+from ariacluster.cli.commands.add import MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol.problems import Problem
