@@ -14,10 +14,10 @@ from ariacluster.domain.settings import SlowMode
 from ariacluster.domain.speed_limit import is_slow
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import week_minute
+from ariacluster_ui.components import AppFrame, PageHeader
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.push import Tab, to_javascript
 from ariacluster_ui.store import Store
-from ariacluster_ui.widgets import AppFrame, PageHeader
 
 Undo = Callable[[], Awaitable[None]]
 

@@ -9,8 +9,8 @@ import pytest
 from nicegui import Client
 
 from ariacluster_ui import app
+from ariacluster_ui.components import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from ariacluster_ui.dialog import MAX_OPEN, Dialog
-from ariacluster_ui.widgets import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit

@@ -12,12 +12,12 @@ from ariacluster.domain.task import TaskState
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_ui import app
 from ariacluster_ui.actions import confirm_and_undo, pending_removals
+from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
 from ariacluster_ui.dialog import Dialog
 from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, matching_filter
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
-from ariacluster_ui.widgets import AppFrame, NodeCards, PageHeader, TaskList
 from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
 from tests.support.resources import failed, task

@@ -12,11 +12,11 @@ from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import BatchItem, LiveFile, LiveResource
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
+from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
 from ariacluster_ui.dialog import Dialog
 from ariacluster_ui.presenters.link_check import check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.tasks import MAX_CELLS, MAX_FILES, detail_row, kind_of, live_row, piece_cells
 from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads
-from ariacluster_ui.widgets import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
 from tests.support.demo_cluster import DemoCluster
 from tests.support.demo_world import Row
 from tests.support.processes import until

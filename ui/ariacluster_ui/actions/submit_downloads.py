@@ -9,12 +9,12 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_tags
+from ariacluster_ui.components import AddDownloads
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.link_check import MAX_TEXT, check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.task_limits import LIMITS, parse_limits
 from ariacluster_ui.uploads import Uploads, to_base64
-from ariacluster_ui.widgets import AddDownloads
 
 MAX_UNDO = 1000
 """More new downloads than this can't be removed again with one click."""

@@ -12,10 +12,10 @@ from typing import Any
 from nicegui import ui
 from nicegui.elements.sub_pages import SubPages
 
+from ariacluster_ui.components import EmptyState
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.pages import activity, dashboard, nodes, settings, statistics, task_list, task_page
-from ariacluster_ui.widgets import EmptyState
 
 
 class Pages(SubPages):

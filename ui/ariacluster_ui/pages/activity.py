@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
+from ariacluster_ui.components import Activity
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.activity import EVENT_FILTERS, event_row
 from ariacluster_ui.push import HISTORY
-from ariacluster_ui.widgets import Activity
 
 PAGE_SIZE = 100
 """Older entries per request."""

@@ -5,10 +5,10 @@ from typing import Any
 
 from nicegui import ui
 
+from ariacluster_ui.components import FastestDownloads, KeyFigures, LatestEvents, SpeedChart, Topology
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.push import FASTEST, HISTORY, NODE_STATS
-from ariacluster_ui.widgets import ActivityFeed, FastestDownloads, KeyFigures, Throughput, Topology
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
@@ -19,8 +19,8 @@ def build(layout: Layout) -> None:
     layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, problems=True)
     KeyFigures()
     with ui.element("div").classes("ac-columns"):
-        Throughput()
+        SpeedChart()
         Topology()
     with ui.element("div").classes("ac-columns"):
         FastestDownloads()
-        ActivityFeed()
+        LatestEvents()

@@ -7,11 +7,11 @@ import msgspec
 from nicegui import ui
 
 from ariacluster_ui.actions.node_dialogs import NodeActions
+from ariacluster_ui.components import LatestEvents, NodeCards, NodeHeader, NodeTasks, SpeedChart
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.nodes import node_task_rows
 from ariacluster_ui.push import HISTORY, NODE_STATS
-from ariacluster_ui.widgets import ActivityFeed, NodeCards, NodeHeader, NodeTasks, Throughput
 
 MAX_TASKS = 10
 """Running downloads that are listed; a link leads to the others."""
@@ -42,8 +42,8 @@ def build_one(layout: Layout, ref: str) -> None:
     NodeHeader(node=node_id).on("action", NodeActions(layout).handle)
     task_list = NodeTasks(node=node_id, name=name)
     with ui.element("div").classes("ac-columns"):
-        Throughput(node=node_id)
-        ActivityFeed(node=node_id, limit=MAX_EVENTS, more=f"/activity?node={node_id}")
+        SpeedChart(node=node_id)
+        LatestEvents(node=node_id, limit=MAX_EVENTS, more=f"/activity?node={node_id}")
     listed: list[str] = []
 
     def progress() -> str | None:

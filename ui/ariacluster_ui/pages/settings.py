@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster_ui.components import SettingsForm
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.settings import STRATEGIES, form_values, parse_form
-from ariacluster_ui.widgets import SettingsForm
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:

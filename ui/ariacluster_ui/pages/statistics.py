@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
+from ariacluster_ui.components import Statistics
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
-from ariacluster_ui.widgets import Statistics
 
 
 def routes(layout: Layout) -> dict[str, Callable[..., Any]]:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from html import escape
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,11 +13,11 @@ from nicegui import ui
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_ui.actions.selected_tasks import ListActions
+from ariacluster_ui.components import FileList, TaskList
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS
 from ariacluster_ui.presenters.files import FILE_ACTIONS, file_query, file_row
-from ariacluster_ui.presenters.prerendered_list import preview_html
 from ariacluster_ui.presenters.tasks import (
     DEFAULT_SORTS,
     LIST_TABS,
@@ -27,7 +28,6 @@ from ariacluster_ui.presenters.tasks import (
     list_row,
 )
 from ariacluster_ui.store import LatestTasks
-from ariacluster_ui.widgets import FileList, TaskList
 
 REFRESH_S = 2.0
 """How often to check which downloads belong on the page. Their progress is updated every second."""
@@ -63,13 +63,28 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 async def add_preview(layout: Layout, prefix: str) -> None:
-    """Put the first rows into the HTML if the browser has asked for the list, unless the node is slow."""
+    """Put the first rows into the HTML of `/tasks`: on a slow connection, it arrives many seconds before the scripts.
+
+    `prefix`: from `assets.path_prefix`. `static/js/task_list/table.js` removes the preview when it has the rows.
+    """
     request = layout.client.request
     if request.url.path == "/tasks":
         with suppress(AriaClusterError, TimeoutError):
             async with asyncio.timeout(PREVIEW_TIMEOUT_S):
                 page = await layout.store.client.page(**list_query(request.query_params))
-            ui.add_body_html(preview_html(page.tasks, prefix))
+            rows = "".join(_preview_row(task, prefix) for task in page.tasks if task.status in STATUS_ICONS)
+            ui.add_body_html(
+                f'<div class="ac-preview ac-page"><h1>{t("nav.tasks")}</h1><div class="ac-card">{rows}</div></div>'
+            )
+
+
+def _preview_row(task: TaskResource, prefix: str) -> str:
+    _, tone = STATUS_ICONS[task.status]
+    return (
+        f'<a class="ac-tone-{tone}" href="{prefix}/tasks/{escape(task.id)}">'
+        f'<bdi class="ac-truncate">{escape(task.name)}</bdi><span class="ac-pill">{t(f"state.{task.status}")}</span>'
+        f'<span class="ac-bar"><i style="width:{task.progress:.0f}%"></i></span></a>'
+    )
 
 
 class TasksPage:

@@ -11,13 +11,13 @@ from ariacluster.domain.aria2_options import may_seed
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.protocol.resources import LiveFile, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
+from ariacluster_ui.components import EmptyState, TaskDetail
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.activity import event_row
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.tasks import detail_row, live_row, with_selection
 from ariacluster_ui.store import LatestTasks
-from ariacluster_ui.widgets import EmptyState, TaskDetail
 
 REFRESH_S = 2.0
 """How often to ask the task's node for pieces and servers."""

@@ -20,7 +20,7 @@ const KEEP_ORDER_MS = 4000; // after the pointer was over the list, rows keep th
 const LONG_PRESS_MS = 500;
 const LONG_PRESS_PIXELS = 8; // a finger that moves further scrolls
 
-const removePreview = () => document.querySelector(".ac-preview")?.remove(); // see presenters/prerendered_list.py
+const removePreview = () => document.querySelector(".ac-preview")?.remove(); // see pages/task_list.py
 
 export default {
   mixins: [keyboardControl],

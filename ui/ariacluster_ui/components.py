@@ -22,7 +22,7 @@ class KeyFigures(VueComponent, script="dashboard/key_figures"):
     """Speeds, slots, queue and disk space of the cluster."""
 
 
-class Throughput(VueComponent, script="dashboard/speed_chart"):
+class SpeedChart(VueComponent, script="dashboard/speed_chart"):
     """Chart of the download speed by node; with `node`, of that node only."""
 
 
@@ -34,7 +34,7 @@ class FastestDownloads(VueComponent, script="dashboard/fastest_downloads"):
     """The fastest downloads."""
 
 
-class ActivityFeed(VueComponent, script="activity/latest_events"):
+class LatestEvents(VueComponent, script="activity/latest_events"):
     """The latest events, at most `limit`; with `node`, of that node only. `more`: path of the page with all of them."""
 
 
