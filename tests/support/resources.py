@@ -16,11 +16,15 @@ from ariacluster.protocol.resources import (
 START = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
 
+def task_id(number: int) -> str:
+    """Return an id that starts with `number` in eight digits."""
+    return f"{number:08x}{number * 2654435761 % 2**32:08x}"
+
+
 def task(number: int, **changes: Any) -> TaskResource:
     """A pending task; its id is derived from `number`."""
-    task_id = f"{number:08x}{number * 2654435761 % 2**32:08x}"
     fresh = TaskResource(
-        id=task_id,
+        id=task_id(number),
         url=f"http://origin.example/file-{number}.bin",
         urls=[f"http://origin.example/file-{number}.bin"],
         name=f"file-{number}.bin",
@@ -28,7 +32,7 @@ def task(number: int, **changes: Any) -> TaskResource:
         priority="normal",
         worker_id=None,
         worker_name=None,
-        aria2_gid=task_id,
+        aria2_gid=task_id(number),
         out=None,
         dir="",
         options={},

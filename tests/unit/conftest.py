@@ -1,32 +1,43 @@
-"""Fixtures: a fake node, a client, and the command line."""
+"""Fixtures: a node with the real API, a client, and the command line."""
 
 import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
+from structlog.testing import capture_logs
 
 from ariacluster.cli.main import main
 from ariacluster.client.client import NodeClient
+from ariacluster_node.worker import heartbeats, worker
 from tests.support.cli import Ran, Run
-from tests.support.fake_node import FakeNode
+from tests.support.served_site import ServedApi, ServedSite, served_site
 
 
 @pytest.fixture
-async def fake() -> AsyncIterator[FakeNode]:
-    async with FakeNode() as fake:
-        yield fake
+async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ServedSite]:
+    """A cluster of the node `alpha`, in which only the test assigns tasks."""
+    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 0.02)
+    monkeypatch.setattr(heartbeats, "REPORT_PERIOD", 0.02)
+    with capture_logs():  # the node's log would mix with the output of the CLI
+        async with served_site("alpha", scheduling=False) as site:
+            yield site
 
 
 @pytest.fixture
-async def client(fake: FakeNode) -> AsyncIterator[NodeClient]:
-    async with NodeClient(fake.url) as client:
+def api(site: ServedSite) -> ServedApi:
+    return site.apis["alpha"]
+
+
+@pytest.fixture
+async def client(api: ServedApi) -> AsyncIterator[NodeClient]:
+    async with NodeClient(api.url) as client:
         yield client
 
 
 @pytest.fixture
-def run(fake: FakeNode, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
+def run(api: ServedApi, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
     """Run the CLI in this process, which is ten times faster than a subprocess."""
-    monkeypatch.setenv("ARIACLUSTER_URL", fake.url)
+    monkeypatch.setenv("ARIACLUSTER_URL", api.url)
     for name in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
 

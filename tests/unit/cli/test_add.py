@@ -2,7 +2,6 @@
 
 import gzip
 import json
-from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +10,16 @@ import pytest
 
 from ariacluster.cli.commands.add import MAX_BYTES, MAX_TASKS, TaskRequest, batches
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task import MAX_DOCUMENT, digest_of
 from ariacluster.protocol.problems import Problem
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from tests.support.cli import Run
-from tests.support.fake_node import FakeNode
-from tests.support.resources import completed, task
+from tests.support.served_site import ServedApi, ServedSite
+from tests.support.torrent import bencode, padded
+
+TORRENT = bencode({"info": {"name": "a", "length": 1, "piece length": 16_384, "pieces": bytes(20)}})
+METALINK = b'<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="b"><url>http://o/b</url></file></metalink>'
 
 
 def wanted(number: int, **fields: Any) -> TaskRequest:
@@ -39,18 +41,18 @@ def test_torrent_file_gets_its_own_request() -> None:
     assert [len(part) for part in batches([wanted(1), document, wanted(2), wanted(3)])] == [1, 1, 2]
 
 
-async def test_many_tasks_keep_their_order(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+async def test_many_tasks_keep_their_order(site: ServedSite, api: ServedApi, run: Run, tmp_path: Path) -> None:
     listed = tmp_path / "list.txt"
     listed.write_text("\n".join([*(f"http://o/{number}" for number in range(1500)), "gopher://x", "http://o/last"]))
     ran = await run("add", "-i", str(listed))
     assert ran.code == 1 and ran.out == ""
-    assert [task.name for task in fake.tasks.values()] == [*(str(number) for number in range(1500)), "last"]
-    assert [request for request in fake.requests if request.startswith("POST")] == ["POST /tasks/batch"] * 2
-    assert f"error: {listed}:1501: gopher://x: This URL has no scheme" in ran.err
+    assert [task.name for task in site.tasks()] == [*(str(number) for number in range(1500)), "last"]
+    assert [request for request in api.requests if request.startswith("POST")] == ["POST /tasks/batch"] * 2
+    assert f"error: {listed}:1501: gopher://x: This URL has the scheme" in ran.err
     assert ran.err.endswith("1,501 tasks added, 1 not added.\n")
 
 
-async def test_many_errors_are_counted(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+async def test_many_errors_are_counted(run: Run, tmp_path: Path) -> None:
     listed = tmp_path / "list.txt"
     listed.write_text("gopher://x\n" * 25)
     ran = await run("add", "-i", str(listed))
@@ -59,56 +61,55 @@ async def test_many_errors_are_counted(fake: FakeNode, run: Run, tmp_path: Path)
     assert (await run("add", "-i", str(listed), "-o", "json")).err.count("gopher://x") == 25, "a script hears of each"
 
 
-async def test_add_prints_whole_tasks_for_scripts(fake: FakeNode, run: Run) -> None:
+async def test_add_prints_whole_tasks_for_scripts(site: ServedSite, run: Run) -> None:
     many = [f"http://o/{number}" for number in range(30)]
     lines = (await run("add", *many, "-o", "ndjson")).out.splitlines()
     assert [msgspec.json.decode(line, type=TaskResource).url for line in lines] == many
     known = (await run("add", *many, "--force", "-o", "json")).out
-    assert len(json.loads(known)) == 30 and len(fake.tasks) == 60
+    assert len(json.loads(known)) == 30 and len(site.tasks()) == 60
 
 
-async def test_duplicate_shows_the_existing_task(fake: FakeNode, run: Run) -> None:
+async def test_duplicate_shows_the_existing_task(site: ServedSite, api: ServedApi, run: Run) -> None:
     assert (await run("add", "http://o/x")).code == 0
-    first = next(iter(fake.tasks))
+    first = site.tasks()[0].id
     for arguments in (["http://o/x"], ["http://o/x", "http://o/y"]):
         ran = await run("add", *arguments)
-        assert ran.code == 1 and first in ran.err and "Use --force to add it anyway." in ran.err
+        assert ran.code == 1 and first in ran.err and ran.err.count("Set `--force` to add it anyway.") == 1
     known = msgspec.json.decode((await run("add", "http://o/x", "-o", "json")).err, type=Problem)
     assert (known.code, known.task) == ("duplicate", first)
-    fake.refusals = [Duplicate("It is fetched already. Set `force` to add it anyway.", task=first)]
-    assert (await run("add", "http://o/x")).err.count("Set `--force` to add it anyway.") == 1
+    api.faults = [Duplicate("It is fetched already.", task=first)]
+    assert (await run("add", "http://o/x")).err.count(f"({first}) Use --force to add it anyway.") == 1
     assert (await run("add", "http://o/x", "--force")).code == 0
-    assert [task.name for task in fake.tasks.values()] == ["x", "y", "x"]
+    assert [task.name for task in site.tasks()] == ["x", "y", "x"]
 
 
-async def test_watch_follows_the_existing_task_of_a_duplicate(fake: FakeNode, run: Run) -> None:
-    fake.put(task(1, status="completed"))
-    fake.refusals = [Duplicate("Task 1 already downloads this file.", task=task(1).id)]
-    code, out, err = await run("add", "--watch", "http://o/1")
-    assert (code, "completed" in out) == (0, True), err
+async def test_watch_follows_the_existing_task_of_a_duplicate(site: ServedSite, run: Run) -> None:
+    await site.put("completed")
+    code, out, err = await run("add", "--watch", site.tasks()[0].url)
+    assert (code, "completed" in out, len(site.tasks())) == (0, True, 1), err
 
 
-async def test_duplicate_of_a_completed_task_shows_where_the_file_is(fake: FakeNode, run: Run) -> None:
-    fake.put(task(1, **completed(5, path="x.iso")))
-    fake.refusals = [Duplicate("Task 1 already downloads this file.", task=task(1).id)]
+async def test_duplicate_of_a_completed_task_shows_where_the_file_is(site: ServedSite, run: Run) -> None:
+    await site.update("alpha", download_folder="/srv/downloads")
+    await site.put("completed", urls=("http://o/x.iso",))
     ran = await run("add", "http://o/x.iso")
     assert ran.code == 1 and ran.err.endswith("The file is at alpha:/srv/downloads/x.iso\n")
 
 
-async def test_add_uploads_torrent_and_metalink_files(fake: FakeNode, run: Run, tmp_path: Path) -> None:
-    (tmp_path / "a.torrent").write_bytes(b"d4:infode")
-    (tmp_path / "b.META4").write_bytes(b"<metalink/>")
+async def test_add_uploads_torrent_and_metalink_files(site: ServedSite, run: Run, tmp_path: Path) -> None:
+    (tmp_path / "a.torrent").write_bytes(TORRENT)
+    (tmp_path / "b.META4").write_bytes(METALINK)
     ran = await run("add", str(tmp_path / "a.torrent"), str(tmp_path / "b.META4"), "http://o/c.torrent", "--paused")
     assert (ran.code, ran.err) == (0, "")
-    assert [(task.document, task.status) for task in fake.tasks.values()] == [
+    assert [(task.document, task.status) for task in site.tasks()] == [
         ("torrent", "paused"),
         ("metalink", "paused"),
         (None, "paused"),
     ]
-    assert json.loads(fake.bodies[0])["tasks"][0]["torrent"] == b64encode(b"d4:infode").decode()
+    assert await site.leader().documents.read(digest_of(TORRENT)) == TORRENT
     largest = tmp_path / "largest.torrent"
-    largest.write_bytes(bytes(MAX_DOCUMENT))
-    assert (await run("add", str(largest))).code == 0
+    largest.write_bytes(padded(TORRENT, MAX_DOCUMENT))
+    assert (await run("add", str(largest), "--force")).code == 0
     largest.write_bytes(bytes(MAX_DOCUMENT + 1))
     ran = await run("add", str(largest))
     assert ran.code == 2 and "(15,728,641 bytes; limit 15,728,640)" in " ".join(ran.err.replace("│", " ").split())
@@ -121,58 +122,52 @@ async def test_add_uploads_torrent_and_metalink_files(fake: FakeNode, run: Run, 
     assert ran.code == 2 and "--mirror" in ran.err
 
 
-async def test_interrupted_submit_shows_how_many_were_added(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+async def test_interrupted_submit_shows_how_many_were_added(
+    site: ServedSite, api: ServedApi, run: Run, tmp_path: Path
+) -> None:
     listed = tmp_path / "list.txt"
     listed.write_text("\n".join(f"http://o/{number}" for number in range(MAX_TASKS + 5)))
-    body = fake._submit_batch
-
-    async def once(request: object) -> object:
-        fake.refusals = [NoQuorum("A majority is lost: beta, gamma.")]
-        return await body(request)  # type: ignore[arg-type]
-
-    fake._submit_batch = once  # type: ignore[method-assign, assignment]
-    await fake.stop()
-    await fake.start()
+    api.faults = [0.0, NoQuorum("A majority is lost: beta, gamma.")]
     ran = await run("add", "-i", str(listed))
-    assert ran.code == 4
+    assert (ran.code, len(site.tasks())) == (4, MAX_TASKS)
     assert "A majority is lost" in ran.err
     assert f"{MAX_TASKS:,} of {MAX_TASKS + 5:,} tasks were added. Run the same command again" in ran.err
 
 
-async def test_error_names_the_command_line_option(fake: FakeNode, run: Run) -> None:
+async def test_error_names_the_command_line_option(api: ServedApi, run: Run) -> None:
     for field, text in (
         ("dir", "--dir"),
         ("options.foo", "--option foo"),
         ("headers[1]", "--header 1"),
         ("new", "field: new"),
     ):
-        fake.refusals = [InvalidInput("Not that.", field=field)]
+        api.faults = [InvalidInput("Not that.", field=field)]
         assert (await run("add", "http://o/x")).err.splitlines()[1].removeprefix("argument: ") == text
-    fake.refusals = [InvalidInput("Not that.", field="dir")]
+    api.faults = [InvalidInput("Not that.", field="dir")]
     assert msgspec.json.decode((await run("add", "http://o/x", "-o", "json")).err, type=Problem).field == "dir"
-    fake.refusals = [InvalidInput("Not that.", field="node")]
+    api.faults = [InvalidInput("Not that.", field="node")]
     assert "argument: --to" in (await run("task", "move", "1", "--to", "x")).err
 
 
-async def test_empty_input_file_adds_nothing(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+async def test_empty_input_file_adds_nothing(run: Run, tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("# nothing\n")
     ran = await run("add", "-i", str(tmp_path / "empty"))
     assert (ran.code, ran.out) == (0, "") and "Nothing was added" in ran.err
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-async def test_session_uploads_its_torrent_files(fake: FakeNode, run: Run, tmp_path: Path, encoding: str) -> None:
-    (tmp_path / "a.torrent").write_bytes(b"d4:infode")
+async def test_session_uploads_its_torrent_files(site: ServedSite, run: Run, tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "a.torrent").write_bytes(TORRENT)
     session = tmp_path / "aria2.session"
     session.write_text(f"{tmp_path}/a.torrent\n pause=true\n{tmp_path}/deleted.torrent\n", encoding)
     ran = await run("add", "-i", str(session))
-    assert [(task.document, task.status) for task in fake.tasks.values()] == [("torrent", "paused")]
+    assert [(task.document, task.status) for task in site.tasks()] == [("torrent", "paused")]
     assert ran.code == 1 and "deleted.torrent" in ran.err
 
 
-async def test_compressed_session_is_imported(fake: FakeNode, run: Run, tmp_path: Path) -> None:
+async def test_compressed_session_is_imported(site: ServedSite, run: Run, tmp_path: Path) -> None:
     session, data = tmp_path / "session.gz", gzip.compress(b"http://one/f\n")
     for content, code in ((data[:-5], 2), (data, 0)):
         session.write_bytes(content)
         assert (await run("add", "-i", str(session))).code == code
-    assert len(fake.tasks) == 1
+    assert len(site.tasks()) == 1

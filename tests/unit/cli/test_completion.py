@@ -5,30 +5,30 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from typer._completion_classes import BashComplete
 
 from ariacluster.cli.main import build
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.settings import SETTINGS
-from ariacluster.protocol.resources import OtherClusterResource
 from tests.support.cli import ariacluster
-from tests.support.fake_node import FakeNode
-from tests.support.resources import completed, failed, node, running, task
+from tests.support.resources import task_id
+from tests.support.served_site import ServedApi, ServedSite
 
 ROOT = build()
 NOBODY = "http://127.0.0.1:1"
 
 
 @pytest.fixture
-async def fake() -> AsyncIterator[FakeNode]:
-    async with FakeNode() as fake:
-        fake.nodes = [node("alpha", role="leader", tags={"place": "attic"}), node("pi"), node("two words")]
-        fake.put(task(1, **running(1, 2)), task(2, **failed("x")), task(3, **completed(1)))
-        yield fake
+async def site(site: ServedSite) -> ServedSite:
+    await site.add("pi")
+    await site.add("two words")
+    await site.put("downloading", "failed", "completed")
+    await site.update("alpha", tags={"place": "attic"})
+    return site
 
 
 def offered(line: str, url: str = NOBODY) -> list[str]:
@@ -36,8 +36,8 @@ def offered(line: str, url: str = NOBODY) -> list[str]:
     return [item.value for item in BashComplete(ROOT, {}, "ariacluster", "").get_completions(words[:-1], words[-1])]
 
 
-async def asked(line: str, fake: FakeNode) -> list[str]:
-    return await asyncio.to_thread(offered, line, fake.url)
+async def asked(line: str, api: ServedApi) -> list[str]:
+    return await asyncio.to_thread(offered, line, api.url)
 
 
 def test_completion_offers_commands() -> None:
@@ -66,28 +66,30 @@ def test_completion_offers_settings() -> None:
     assert keys == set(SETTINGS)
 
 
-async def test_completion_offers_names_from_the_node(fake: FakeNode) -> None:
-    assert await asked("node drain ", fake) == ["alpha", "pi"], "a name that needs quotes is not offered"
-    assert await asked("task ls --node p", fake) == await asked("cluster transfer --to p", fake) == ["pi"]
-    assert await asyncio.to_thread(offered, f"node drain --url {fake.url} p") == ["pi"], "the last --url counts"
-    assert await asked("add --tag pl", fake) == ["place=attic"]
-    assert await asked("task move 1 --to al", fake) == ["alpha"]
-    fake.others = [OtherClusterResource(id="3f5512ba", members=3, nodes=["attic"])]
-    assert await asked("cluster merge ", fake) == ["3f5512ba"]
+async def test_completion_offers_names_from_the_node(api: ServedApi) -> None:
+    assert await asked("node drain ", api) == ["alpha", "pi"], "a name that needs quotes is not offered"
+    assert await asked("task ls --node p", api) == await asked("cluster transfer --to p", api) == ["pi"]
+    assert await asyncio.to_thread(offered, f"node drain --url {api.url} p") == ["pi"], "the last --url counts"
+    assert await asked("add --tag pl", api) == ["place=attic"]
+    assert await asked("task move 1 --to al", api) == ["alpha"]
+    api.node.discovered.add(
+        msgspec.structs.replace(api.node.local_node.announcement(), node_id="x", cluster_id="3f5512ba")
+    )
+    assert await asked("cluster merge ", api) == ["3f5512ba"]
 
 
-async def test_completion_offers_tasks_that_allow_the_action(fake: FakeNode) -> None:
-    assert await asked("task pause ", fake) == [task(1).id]
-    assert await asked("task retry 0", fake) == [task(2).id]
-    assert len(await asked("task show ", fake)) == len(await asked("task rm ", fake)) == 3
-    assert await asked("task show 00000003", fake) == [task(3).id]
+async def test_completion_offers_tasks_that_allow_the_action(api: ServedApi) -> None:
+    assert await asked("task pause ", api) == [task_id(1)]
+    assert await asked("task retry 0", api) == [task_id(2)]
+    assert len(await asked("task show ", api)) == len(await asked("task rm ", api)) == 3
+    assert await asked("task show 00000003", api) == [task_id(3)]
 
 
-async def test_completion_is_silent_on_errors(fake: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_completion_is_silent_on_errors(api: ServedApi, monkeypatch: pytest.MonkeyPatch) -> None:
     assert offered("node drain ") == offered("task show ") == offered("cluster merge ") == []
-    fake.refusals = [b"<html>", Overloaded("Too much."), None]
+    api.faults = [b"<html>", Overloaded("Too much."), None]
     for _ in range(3):
-        assert await asked("node drain ", fake) == []
+        assert await asked("node drain ", api) == []
     held = asyncio.Event()
 
     async def hold(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -119,27 +121,27 @@ def shell(name: str, script: str, url: str, folder: Path) -> str:
     return ran.stdout
 
 
-async def test_bash(fake: FakeNode, tmp_path: Path) -> None:
+async def test_bash(api: ServedApi, tmp_path: Path) -> None:
     script = (
         'tab() { COMP_WORDS=(ariacluster "$@") COMP_CWORD=$#; _ariacluster_completion ariacluster; echo ${COMPREPLY[@]}; }; '
         "tab --version ta; tab node drain ''; tab settings set strategy = ra; tab add --tag a = --node p"
     )
-    assert await asyncio.to_thread(shell, "bash", script, fake.url, tmp_path) == "task\nalpha pi\nrandom\npi\n"
+    assert await asyncio.to_thread(shell, "bash", script, api.url, tmp_path) == "task\nalpha pi\nrandom\npi\n"
 
 
-async def test_fish(fake: FakeNode, tmp_path: Path) -> None:
+async def test_fish(api: ServedApi, tmp_path: Path) -> None:
     script = 'complete -C "ariacluster node drain "; complete -C "ariacluster add scr"'
-    known = await asyncio.to_thread(shell, "fish", script, fake.url, tmp_path)
+    known = await asyncio.to_thread(shell, "fish", script, api.url, tmp_path)
     assert known == "alpha\tleader, online\npi\tonline\nscript\n"
 
 
-async def test_zsh_runs_nothing_from_a_task_name(fake: FakeNode, tmp_path: Path) -> None:
-    fake.put(task(4, name="\\$(id) `id` [/b].iso"))
+async def test_zsh_runs_nothing_from_a_task_name(site: ServedSite, api: ServedApi, tmp_path: Path) -> None:
+    await site.put("pending", out="\\$(id) `id` [/b].iso")
     script = (
         "_arguments() { print -r -- $1; }; _files() { print files; }; "
         'tab() { words=(ariacluster "$@"); CURRENT=$#words; _ariacluster_completion; }; '
         "tab node drain ''; tab add ''; tab task show 00000004"
     )
-    nodes, files, tasks = (await asyncio.to_thread(shell, "zsh", script, fake.url, tmp_path)).splitlines()
+    nodes, files, tasks = (await asyncio.to_thread(shell, "zsh", script, api.url, tmp_path)).splitlines()
     assert (nodes, files) == ('*: :(("alpha":"leader, online" "pi":"online"))', "files")
     assert tasks.endswith('___id_ _id_ _/b_.iso"))')

@@ -13,8 +13,8 @@ from ariacluster.client.address import is_node
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.system.node_info import NodeInfo
-from tests.support.fake_node import FakeNode
 from tests.support.processes import until
+from tests.support.served_site import ServedApi
 
 NAS = DiscoveredNode("nas", "home", "c1", "http://192.0.2.7:8000")
 PI = DiscoveredNode("pi", "home", "c1", "http://192.0.2.8:8000")
@@ -75,38 +75,36 @@ async def test_other_server_is_not_mistaken_for_a_node(server: str, expected: bo
 
 
 async def test_command_uses_a_node_found_by_mdns(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    api: ServedApi, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-
     monkeypatch.delenv("ARIACLUSTER_URL", raising=False)
     received: list[DiscoveredNode] = []
 
     async def find_nearby() -> list[DiscoveredNode]:
         return received
 
-    async def only_fake(url: str) -> bool:
-        return url == fake.url
+    async def only_ours(url: str) -> bool:
+        return url == api.url
 
     monkeypatch.setattr(discovery, "listen", find_nearby)
-    monkeypatch.setattr(cli_run, "is_node", only_fake)
+    monkeypatch.setattr(cli_run, "is_node", only_ours)
     monkeypatch.setattr(cli_run, "local_url", lambda: "http://127.0.0.1:1")
 
     async def run(*arguments: str) -> int:
         return await asyncio.to_thread(main, arguments)
 
-    async with FakeNode() as fake:
-        received[:] = [
-            DiscoveredNode("alpha", "home", "c1", "http://127.0.0.1:2"),
-            DiscoveredNode("beta", "home", "c1", fake.url),
-        ]
-        assert await run("cluster", "status") == 0
-        out, err = capsys.readouterr()
-        assert "alpha" in out and err == f"No node on this machine. Using beta at {fake.url}.\n"
-        assert await run("cluster", "status", "-o", "json") == 0
-        assert capsys.readouterr().err == "", "a script hears of it only what it asked for"
-        received.append(LAB)
-        assert await run("cluster", "status") == 2
-        assert "several clusters" in capsys.readouterr().err
-        received.clear()
-        assert await run("cluster", "status") == 3
-        assert "ariacluster up" in capsys.readouterr().err
+    received[:] = [
+        DiscoveredNode("alpha", "home", "c1", "http://127.0.0.1:2"),
+        DiscoveredNode("beta", "home", "c1", api.url),
+    ]
+    assert await run("cluster", "status") == 0
+    out, err = capsys.readouterr()
+    assert "alpha" in out and err == f"No node on this machine. Using beta at {api.url}.\n"
+    assert await run("cluster", "status", "-o", "json") == 0
+    assert capsys.readouterr().err == "", "a script hears of it only what it asked for"
+    received.append(LAB)
+    assert await run("cluster", "status") == 2
+    assert "several clusters" in capsys.readouterr().err
+    received.clear()
+    assert await run("cluster", "status") == 3
+    assert "ariacluster up" in capsys.readouterr().err

@@ -9,14 +9,15 @@ import signal
 import struct
 import sys
 import termios
+from urllib.parse import quote
 
 import msgspec
 import pytest
 
 from ariacluster.protocol.resources import StatusResource, TaskResource
-from tests.support.cli import ariacluster, launch
-from tests.support.fake_node import FakeNode
-from tests.support.resources import completed, failed, running, task
+from tests.support.cli import Ran, ariacluster, launch
+from tests.support.fake_site import until
+from tests.support.served_site import ServedApi, ServedSite
 
 MB = 1_000_000
 
@@ -72,35 +73,51 @@ async def on_terminal(*arguments: str, url: str, environ: dict[str, str] | None 
     return Terminal(process, screen)
 
 
-async def test_output_in_a_pipe_has_no_escape_codes(fake: FakeNode) -> None:
-    fake.put(task(1, **running(1, 2)), task(2, **failed("x" * 300)))
+async def watch_added(site: ServedSite, *arguments: str, error: str = "") -> Ran:
+    """Run `add --watch`, and let it see each new task wait, make progress twice, and complete or fail with `error`."""
+    api, known = site.apis["alpha"], len(site.tasks())
+    running = asyncio.create_task(ariacluster("add", "--watch", *arguments, url=api.url))
+    await until(lambda: len(site.tasks()) > known, 20)
+    await api.polled()
+    added = [task.id for task in site.tasks()[known:]]
+    for done in (MB, 2 * MB):
+        for task in added:
+            await site.download(task, done, 4 * MB)
+        await api.polled()
+    for task in added:
+        await (site.fail(task, error) if error else site.complete(task, 4 * MB))
+    return await running
+
+
+async def test_output_in_a_pipe_has_no_escape_codes(site: ServedSite, api: ServedApi) -> None:
+    _, two = await site.put("downloading", "pending")
+    await site.fail(two, "x" * 300)
     for arguments in (["status"], ["task", "ls"], ["node", "ls"]):
-        ran = await ariacluster(*arguments, url=fake.url)
+        ran = await ariacluster(*arguments, url=api.url)
         assert (ran.code, ran.err) == (0, "")
         assert "\x1b" not in ran.out
-    assert "x" * 300 in (await ariacluster("task", "ls", url=fake.url)).out, "nothing is cut in a pipe"
-    ran = await ariacluster("-o", "json", "status", url=fake.url)
+    assert "x" * 300 in (await ariacluster("task", "ls", url=api.url)).out, "nothing is cut in a pipe"
+    ran = await ariacluster("-o", "json", "status", url=api.url)
     assert msgspec.json.decode(ran.out, type=StatusResource).total_tasks == 2
 
 
-async def test_no_color_turns_colors_off(fake: FakeNode) -> None:
-    fake.put(task(1, name="[red]\x1b[2J\u202e", **running(1, 2)))
-    coloured = await on_terminal("task", "ls", url=fake.url)
+async def test_no_color_turns_colors_off(site: ServedSite, api: ServedApi) -> None:
+    await site.put("downloading", urls=("http://o/" + quote("[red]\x1b[2J\u202e"),))
+    coloured = await on_terminal("task", "ls", url=api.url)
     assert await coloured.ends() == 0
     assert "\x1b[1;34m↓ downloading" in coloured.text
     assert "\x1b[2J" not in coloured.text and "\\x1b[2J" in coloured.text
-    grey = await on_terminal("task", "ls", url=fake.url, environ={"NO_COLOR": "1"})
+    grey = await on_terminal("task", "ls", url=api.url, environ={"NO_COLOR": "1"})
     assert await grey.ends() == 0
     assert "34m" not in grey.text and "downloading" in grey.text
 
 
-async def test_add_watch_prints_changes_in_a_pipe(fake: FakeNode) -> None:
-    fake.next_updates = [running(MB, 4 * MB), running(2 * MB, 4 * MB), completed(4 * MB)]
-    ran = await ariacluster("add", "http://o/a.iso", "--watch", url=fake.url)
+async def test_add_watch_prints_changes_in_a_pipe(site: ServedSite) -> None:
+    ran = await watch_added(site, "http://o/a.iso")
     assert (ran.code, ran.err) == (0, "")
     assert "\x1b" not in ran.out
     words = [line.split()[:4] for line in ran.out.splitlines()]
-    task_id = next(iter(fake.tasks))
+    task_id = site.tasks()[0].id
     assert words == [
         [task_id, "○", "pending", "a.iso"],
         [task_id, "↓", "downloading", "a.iso"],
@@ -108,22 +125,23 @@ async def test_add_watch_prints_changes_in_a_pipe(fake: FakeNode) -> None:
     ]
 
 
-async def test_add_watch_prints_changes_as_json(fake: FakeNode) -> None:
-    fake.next_updates = [{}, running(MB, 4 * MB), running(2 * MB, 4 * MB), failed("The server says 404.")]
-    ran = await ariacluster("add", "http://o/a.iso", "http://o/b.iso", "-w", "-o", "ndjson", url=fake.url)
+async def test_add_watch_prints_changes_as_json(site: ServedSite) -> None:
+    ran = await watch_added(site, "http://o/a.iso", "http://o/b.iso", "-o", "ndjson", error="The server says 404.")
     assert ran.code == 1
     changes = [msgspec.json.decode(line, type=TaskResource) for line in ran.out.splitlines()]
     assert [task.status for task in changes if task.name == "b.iso"] == ["pending", "downloading", "failed"]
-    fake.next_updates = [running(MB, 4 * MB), completed(4 * MB)]
-    ran = await ariacluster("add", "http://o/c.iso", "-w", "-o", "json", url=fake.url)
+    ran = await watch_added(site, "http://o/c.iso", "-o", "json")
     assert (ran.code, ran.err) == (0, "")
     assert [task["status"] for task in json.loads(ran.out)] == ["completed"]
 
 
-async def test_add_watch_leaves_results_on_the_terminal(fake: FakeNode) -> None:
-    fake.next_updates = [running(MB, 4 * MB), running(2 * MB, 4 * MB), completed(4 * MB)]
-    terminal = await on_terminal("add", "-w", "http://o/a.iso", "http://o/b.iso", "gopher://x", url=fake.url)
+async def test_add_watch_leaves_results_on_the_terminal(site: ServedSite, api: ServedApi) -> None:
+    terminal = await on_terminal("add", "-w", "http://o/a.iso", "http://o/b.iso", "gopher://x", url=api.url)
+    await until(lambda: len(site.tasks()) == 2, 20)
+    await site.download(site.tasks()[0].id, 2 * MB, 4 * MB)
     await terminal.shows("50%")
+    for task in site.tasks():
+        await site.complete(task.id, 4 * MB)
     await terminal.shows("2 tasks")
     assert await terminal.ends() == 1, "one of them was refused"
     assert "gopher://x" in terminal.err.decode()
@@ -132,28 +150,30 @@ async def test_add_watch_leaves_results_on_the_terminal(fake: FakeNode) -> None:
 
 
 @pytest.mark.parametrize(("sent", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-async def test_ending_a_watch_does_not_stop_downloads(fake: FakeNode, sent: signal.Signals, code: int) -> None:
-    fake.put(task(1, **running(MB, 4 * MB)))
-    terminal = await on_terminal("task", "watch", "00000001", url=fake.url)
-    await terminal.shows("25%")
+async def test_ending_a_watch_does_not_stop_downloads(
+    site: ServedSite, api: ServedApi, sent: signal.Signals, code: int
+) -> None:
+    [one] = await site.put("downloading")
+    terminal = await on_terminal("task", "watch", "00000001", url=api.url)
+    await terminal.shows("50%")
     terminal.process.send_signal(sent)
     assert await terminal.ends() == code
-    assert f"ariacluster task watch {task(1).id}" in (terminal.err.decode())
+    assert f"ariacluster task watch {one}" in (terminal.err.decode())
     assert "Traceback" not in terminal.err.decode() + terminal.text
     assert terminal.text.rfind("\x1b[?25h") > terminal.text.rfind("\x1b[?25l"), "the cursor is back"
-    assert next(iter(fake.tasks.values())).status == "downloading"
+    assert site.tasks()[0].status == "downloading"
 
 
-async def test_ctrl_c_during_drain_wait_does_not_stop_draining(fake: FakeNode) -> None:
-    fake.leaving = [1] * 1000
-    process = await launch("node", "drain", "alpha", "--wait", url=fake.url)
-    await asyncio.wait_for(fake.looked.wait(), 20)
+async def test_ctrl_c_during_drain_wait_does_not_stop_draining(site: ServedSite, api: ServedApi) -> None:
+    await site.put("downloading")
+    process = await launch("node", "drain", "alpha", "--wait", url=api.url)
+    await api.polled()
     process.send_signal(signal.SIGINT)
     out, err = await asyncio.wait_for(process.communicate(), 20)
     assert process.returncode == 130
     assert out.decode().count("1 task left") == 1
     assert err.decode() == "alpha continues to drain. To stop it: ariacluster node undrain alpha\n"
-    assert fake.nodes[0].status == "draining"
+    assert api.node.cluster_status.node("alpha").status == "draining"
 
 
 async def test_ctrl_c_during_a_request_is_silent() -> None:
@@ -187,10 +207,10 @@ async def test_ctrl_c_is_silent_while_the_program_is_loaded() -> None:
     assert await asyncio.wait_for(process.wait(), 20) == 7
 
 
-async def test_ctrl_c_ends_a_confirmation_silently(fake: FakeNode) -> None:
-    fake.put(task(1))
+async def test_ctrl_c_ends_a_confirmation_silently(site: ServedSite, api: ServedApi) -> None:
+    await site.put("pending")
     screen, other = pty.openpty()
-    process = await launch("task", "rm", "--all", url=fake.url, stdin=other, stdout=other)
+    process = await launch("task", "rm", "--all", url=api.url, stdin=other, stdout=other)
     os.close(other)
     assert process.stderr is not None
     wanted = await asyncio.wait_for(process.stderr.readuntil(b"[y/N] "), 20)
@@ -199,46 +219,47 @@ async def test_ctrl_c_ends_a_confirmation_silently(fake: FakeNode) -> None:
     _, err = await asyncio.wait_for(process.communicate(), 20)
     os.close(screen)
     assert (process.returncode, err.strip()) == (130, b"")
-    assert len(fake.tasks) == 1
+    assert len(site.tasks()) == 1
 
 
 @pytest.mark.parametrize(("text", "left"), [("maybe\ny\n", 0), ("\n", 1), ("no\n", 1), ("\x04", 1)])
-async def test_confirmation_accepts_yes_and_no(fake: FakeNode, text: str, left: int) -> None:
-    fake.put(task(1))
+async def test_confirmation_accepts_yes_and_no(site: ServedSite, api: ServedApi, text: str, left: int) -> None:
+    await site.put("pending")
     screen, other = pty.openpty()
-    process = await launch("task", "rm", "--all", url=fake.url, stdin=other)
+    process = await launch("task", "rm", "--all", url=api.url, stdin=other)
     os.close(other)
     os.write(screen, text.encode())
     out, err = await asyncio.wait_for(process.communicate(), 20)
     os.close(screen)
-    assert len(fake.tasks) == left and process.returncode == (1 if left else 0)
+    assert len(site.tasks()) == left and process.returncode == (1 if left else 0)
     assert out.decode() == ("" if left else "1 task removed.\n"), "the result alone"
     assert ("Nothing was changed." in err.decode()) is bool(left)
 
 
-async def test_closed_pipe_is_not_an_error(fake: FakeNode) -> None:
-    fake.put(*(task(number) for number in range(1, 1500)))
+async def test_closed_pipe_is_not_an_error(site: ServedSite, api: ServedApi) -> None:
+    await site.put(*["pending"] * 1500)
     reader, writer = os.pipe()
-    process = await launch("task", "ls", "--all", "-o", "ndjson", url=fake.url, stdout=writer)
+    process = await launch("task", "ls", "--all", "-o", "ndjson", url=api.url, stdout=writer)
     os.close(writer)
     os.close(reader)
     _, err = await asyncio.wait_for(process.communicate(), 20)
     assert err == b""
 
 
-async def test_add_reads_links_from_stdin(fake: FakeNode) -> None:
-    ran = await ariacluster("add", "--input-file", "-", url=fake.url, stdin="http://o/1\nhttp://o/2\n")
+async def test_add_reads_links_from_stdin(site: ServedSite, api: ServedApi) -> None:
+    ran = await ariacluster("add", "--input-file", "-", url=api.url, stdin="http://o/1\nhttp://o/2\n")
     assert ran.code == 0
-    assert [task.name for task in fake.tasks.values()] == ["1", "2"]
+    assert [task.name for task in site.tasks()] == ["1", "2"]
 
 
-async def test_ascii_terminal_gets_fallback_characters(fake: FakeNode) -> None:
-    fake.put(task(1, name="日本"), task(2, name="half"))
+async def test_ascii_terminal_gets_fallback_characters(site: ServedSite, api: ServedApi) -> None:
+    for name in ("日本", "half"):
+        await site.put("pending", out=name)
     ascii_only = {"PYTHONIOENCODING": "ascii"}
-    ran = await ariacluster("task", "ls", url=fake.url, environ=ascii_only)
+    ran = await ariacluster("task", "ls", url=api.url, environ=ascii_only)
     assert ran.code == 0 and "o pending" in ran.out and "????" in ran.out
-    assert len({len(line.partition("waiting")[0]) for line in ran.out.splitlines()[1:]}) == 1, "columns stay columns"
-    ran = await ariacluster("task", "ls", "-o", "json", url=fake.url, environ=ascii_only)
+    assert len({len(line.partition("Waiting")[0]) for line in ran.out.splitlines()[1:]}) == 1, "columns stay columns"
+    ran = await ariacluster("task", "ls", "-o", "json", url=api.url, environ=ascii_only)
     assert json.loads(ran.out)[0]["name"] == "日本", "JSON has a way to say it all the same"
 
 
@@ -249,7 +270,7 @@ async def test_ascii_terminal_gets_fallback_characters(fake: FakeNode) -> None:
         (["status"], {"aiohttp", "pydantic", "importlib.metadata"}),
     ],
 )
-async def test_command_does_not_import_slow_modules(fake: FakeNode, arguments: list[str], slow: set[str]) -> None:
+async def test_command_does_not_import_slow_modules(api: ServedApi, arguments: list[str], slow: set[str]) -> None:
     script = (
         "import sys; from ariacluster.cli.main import main; "
         f"code = main({arguments}); print(code, sorted({slow} & set(sys.modules)), file=sys.stderr)"
@@ -260,7 +281,7 @@ async def test_command_does_not_import_slow_modules(fake: FakeNode, arguments: l
         script,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,
-        env={**os.environ, "ARIACLUSTER_URL": fake.url},
+        env={**os.environ, "ARIACLUSTER_URL": api.url},
     )
     _, err = await asyncio.wait_for(process.communicate(), 30)
     assert err == b"0 []\n"

@@ -7,7 +7,6 @@ import pty
 import signal
 import struct
 import termios
-from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from typing import Any
 
@@ -25,31 +24,30 @@ from ariacluster.protocol.events import Hello, History, Nodes, Summary
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import NamedId
 from tests.support.cli import ariacluster, launch
-from tests.support.fake_node import FakeNode
-from tests.support.resources import completed, failed, happened, node, running, task
+from tests.support.resources import happened, node, running, task
+from tests.support.served_site import ServedApi, ServedSite
 
 MB = 1_000_000
 
 
 @pytest.fixture
-async def fake() -> AsyncIterator[FakeNode]:
-    async with FakeNode() as fake:
-        fake.nodes = [
-            node("alpha", role="leader", used_slots=2, download_speed=12 * MB),
-            node("beta", used_slots=5),
-            node("gamma", status="offline"),
-            node("delta", role="learner", problem="The disk is full."),
-        ]
-        fake.put(task(1, **running(427 * MB, 787 * MB, speed=64 * MB)), task(2), task(3, **failed("Gone.")))
-        fake.history = [happened(number, f"Thing {number}.") for number in range(1, 9)]
-        yield fake
+async def site(site: ServedSite) -> ServedSite:
+    for name in ("beta", "gamma", "delta"):
+        await site.add(name)
+    await site.leader().consensus.remove_voter(site.nodes["delta"].me.id, timeout=1)
+    await site.stop("gamma")
+    await site.stop("delta")
+    site.report_from("delta", problem="The disk is full.")
+    one, *_ = await site.put("pending", "pending", "failed")
+    await site.download(one, 427 * MB, 787 * MB, speed=12 * MB)
+    return site
 
 
 @pytest.fixture
-async def scene(fake: FakeNode) -> DashboardState:
-    async with NodeClient(fake.url) as client:
+async def scene(site: ServedSite, api: ServedApi) -> DashboardState:
+    async with NodeClient(api.url) as client:
         scene = await load_dashboard(client)
-    scene.take(Summary(status=scene.status, top=[fake.tasks[task(1).id]]))
+    scene.take(Summary(status=scene.status, top=site.tasks()[:1]))
     scene.tick()
     return scene
 
@@ -58,10 +56,11 @@ def shown(scene: DashboardState, width: int, height: int) -> list[str]:
     return [line.plain for line in draw(scene, width, height)]
 
 
-async def test_dashboard_state_applies_events(scene: DashboardState) -> None:
-    scene.take(Nodes(nodes=[{"id": "id-beta", "download_speed": 7}], gone=["id-gamma"]))
-    assert scene.nodes["id-beta"].download_speed == 7 and scene.nodes["id-beta"].used_slots == 5
-    assert "id-gamma" not in scene.nodes
+async def test_dashboard_state_applies_events(site: ServedSite, scene: DashboardState) -> None:
+    alpha, gamma = site.nodes["alpha"].me.id, site.nodes["gamma"].me.id
+    scene.take(Nodes(nodes=[{"id": alpha, "download_speed": 7}], gone=[gamma]))
+    assert scene.nodes[alpha].download_speed == 7 and scene.nodes[alpha].used_slots == 1
+    assert gamma not in scene.nodes
     scene.take(Nodes(nodes=[{"id": "id-unknown", "download_speed": 7}]))
     assert "id-unknown" not in scene.nodes, "it is told whole before it is told in part"
     whole: dict[str, Any] = msgspec.to_builtins(node("new"))
@@ -82,8 +81,16 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
     assert lines[1].startswith("★ alpha (leader)")
     for line in ("★ ● alpha", "├─● beta", "├─○ gamma", "└╌● delta"):
         assert any(found.startswith(line) for found in lines), line
-    for words in ("12.0 MB/s", "427/787 MB", "3 tasks", "! delta  The disk is full.", "Thing 8.", "learner", "offline"):
+    for words in (
+        "12.0 MB/s",
+        "427/787 MB",
+        "3 tasks",
+        "! delta takes no tasks: The disk is full.",
+        "learner",
+        "offline",
+    ):
         assert words in text
+    assert "alpha started downloading file-1.bin." in text
     assert lines[-1] == "connected to alpha   q: quit (downloads continue)"
     scene.take(Disconnected("The node cannot be reached."))
     assert shown(scene, 100, 26)[-1].startswith("↻ reconnecting")
@@ -143,12 +150,13 @@ def test_piece_map_shows_a_single_missing_piece() -> None:
 # -- the list
 
 
-async def test_ls_watch_shows_unfinished_tasks_first(fake: FakeNode) -> None:
-    fake.put(task(0, **completed(5)))
-    async with NodeClient(fake.url) as client:
+async def test_ls_watch_shows_unfinished_tasks_first(site: ServedSite, api: ServedApi) -> None:
+    site.clock.advance(1)
+    await site.put("completed")
+    async with NodeClient(api.url) as client:
         listing = TaskListState(client, TaskFilter(), "")
         await listing.refresh(10)
-        assert [task.status for task in listing.tasks] == ["downloading", "pending", "failed", "completed"]
+        assert [task.status for task in listing.tasks] == ["downloading", "pending", "completed", "failed"]
         assert listing.total == 4
         picked = TaskListState(client, TaskFilter(state=["failed"]), "")
         await picked.refresh(10)
@@ -208,8 +216,8 @@ async def window(*arguments: str, url: str) -> Window:
 
 @pytest.mark.parametrize("arguments", [["status", "--watch"], ["task", "ls", "--watch"]])
 @pytest.mark.parametrize("end", ["q", "SIGINT", "SIGTERM"])
-async def test_full_screen_view_restores_the_terminal(fake: FakeNode, arguments: list[str], end: str) -> None:
-    terminal = await window(*arguments, url=fake.url)
+async def test_full_screen_view_restores_the_terminal(api: ServedApi, arguments: list[str], end: str) -> None:
+    terminal = await window(*arguments, url=api.url)
     await terminal.shows("q: quit")
     assert "\x1b[?1049h" in terminal.text, "the other screen"
     terminal.resize(12, 50)
@@ -223,44 +231,46 @@ async def test_full_screen_view_restores_the_terminal(fake: FakeNode, arguments:
     assert terminal.text.rfind("\x1b[?25h") > terminal.text.rfind("\x1b[?25l"), "the cursor is back"
 
 
-async def test_dashboard_reconnects(fake: FakeNode) -> None:
-    terminal = await window("status", "--watch", url=fake.url)
+async def test_dashboard_reconnects(site: ServedSite, api: ServedApi) -> None:
+    terminal = await window("status", "--watch", url=api.url)
     await terminal.shows("connected to alpha")
-    await fake.stop()
+    await api.stop()
     await terminal.shows("reconnecting")
-    await fake.start()
-    fake.nodes[0] = msgspec.structs.replace(fake.nodes[0], name="renamed")
-    await fake.frames.put(Nodes(nodes=[msgspec.to_builtins(fake.nodes[0])], whole=True))
+    await api.start()
+    await site.update("beta", name="renamed")
     await terminal.shows("renamed")
     terminal.process.terminate()
     assert (await terminal.ends())[0] == 143
 
 
-async def test_status_watch_prints_changes_as_ndjson(fake: FakeNode) -> None:
-    process = await launch("status", "--watch", "-o", "ndjson", url=fake.url)
+async def test_status_watch_prints_changes_as_ndjson(site: ServedSite, api: ServedApi) -> None:
+    process = await launch("status", "--watch", "-o", "ndjson", url=api.url)
     assert process.stdout is not None
     first = await asyncio.wait_for(process.stdout.readline(), 20)
     assert msgspec.json.decode(first)["total_tasks"] == 3
-    await fake.frames.put(Nodes(nodes=[{"id": "id-alpha", "name": "other"}]))
-    second = await asyncio.wait_for(process.stdout.readline(), 20)
-    assert msgspec.json.decode(second)["nodes"][0]["name"] == "other"
+    await site.update("alpha", name="aleph")
+    async with asyncio.timeout(20):
+        while msgspec.json.decode(await process.stdout.readline())["nodes"][0]["name"] != "aleph":
+            pass
     process.terminate()
     await asyncio.wait_for(process.communicate(), 20)
 
 
-async def test_ls_watch_prints_changes_in_a_pipe(fake: FakeNode) -> None:
-    fake.task_updates[task(2).id] = [{}, {}, running(1, 2)]
-    process = await launch("task", "ls", "--watch", "--state", "pending,downloading", url=fake.url)
+async def test_ls_watch_prints_changes_in_a_pipe(site: ServedSite, api: ServedApi) -> None:
+    process = await launch("task", "ls", "--watch", "--state", "pending,downloading", url=api.url)
     assert process.stdout is not None
-    lines = [(await asyncio.wait_for(process.stdout.readline(), 20)).decode() for _ in range(3)]
+    lines = [(await asyncio.wait_for(process.stdout.readline(), 20)).decode() for _ in range(2)]
+    await api.polled()
+    await site.download(site.tasks()[1].id, 1, 2)
+    lines.append((await asyncio.wait_for(process.stdout.readline(), 20)).decode())
     assert ["↓ downloading" in line for line in lines] == [True, False, True]
     assert "file-2.bin" in lines[1] and "file-2.bin" in lines[2]
     process.terminate()
     await asyncio.wait_for(process.communicate(), 20)
 
 
-async def test_watch_fails_at_once_if_impossible(fake: FakeNode) -> None:
+async def test_watch_fails_at_once_if_impossible(api: ServedApi) -> None:
     for arguments in (["status", "--watch", "-o", "json"], ["task", "ls", "--watch", "-o", "json"]):
-        ran = await ariacluster(*arguments, url=fake.url)
+        ran = await ariacluster(*arguments, url=api.url)
         assert ran.code == 2 and "ndjson" in ran.err
     assert (await ariacluster("status", "--watch", url="http://127.0.0.1:1")).code == 3

@@ -12,9 +12,12 @@ from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import NoLeader
+from ariacluster.domain.task import Result
 from ariacluster.protocol.resources import TaskResource
-from tests.support.fake_node import FakeNode
+from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Remove, Start
+from tests.support.fake_site import until
 from tests.support.resources import completed, failed, running, task
+from tests.support.served_site import ServedApi, ServedSite
 
 MB = 1_000_000
 QUEUED: dict[str, Any] = {"status": "queued", "worker_id": "id-alpha", "worker_name": "alpha", "attempt": 1}
@@ -26,7 +29,6 @@ class RecordingView:
     def __init__(self) -> None:
         self.lines: list[str] = []
         self.problems: list[str] = []
-        self.troubled = asyncio.Event()
 
     def __enter__(self) -> None:
         pass
@@ -43,7 +45,9 @@ class RecordingView:
     def draw(self, watch: Watch, problem: str) -> None:
         if problem and problem not in self.problems:
             self.problems.append(problem)
-            self.troubled.set()
+
+    async def shows(self, line: str) -> None:
+        await until(lambda: line in self.lines)
 
 
 @pytest.fixture(autouse=True)
@@ -60,98 +64,98 @@ async def watched(watch: Watch, client: NodeClient, recorder: RecordingView | No
     return recorder
 
 
-async def test_given_tasks_are_followed_until_they_finish(fake: FakeNode, client: NodeClient) -> None:
-    one, two = task(1, name="one"), task(2, name="two")
-    fake.put(one, two, task(3, name="other"))
-    fake.task_updates[one.id] = [QUEUED, running(1, 2), running(1, 2), completed(2)]
-    fake.task_updates[two.id] = [QUEUED, {}, failed("Gone.")]
-    watch = Watch(client, [one, two])
-    recorder = await watched(watch, client)
-    assert [line for line in recorder.lines if line.startswith("one")] == [
-        "one pending",
-        "one queued",
-        "one downloading",
-        "one completed",
-    ]
-    assert "two failed" in recorder.lines and not any("other" in line for line in recorder.lines)
-    assert watch.failed
-    assert len([line for line in fake.requests if one.id in line]) == 4, "what has ended is not asked for again"
+async def test_given_tasks_are_followed_until_they_finish(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    one, two, _ = await site.put("pending", "pending", "pending")
+    await site.stop_services("alpha")  # its worker would start a queued task before the client sees it
+    watch, view = Watch(client, site.tasks()[:2]), RecordingView()
+    following = asyncio.create_task(watched(watch, client, view))
+    await site.commit(Assign(one, 1, api.node.me.id, ""))
+    await view.shows("file-1.bin queued")
+    await site.fail(two)
+    await view.shows("file-2.bin failed")
+    api.requests.clear()
+    await site.commit(Start(one, 1))
+    await view.shows("file-1.bin downloading")
+    await api.polled()
+    await site.complete(one)
+    await following
+    states = [line.split()[1] for line in view.lines if line.startswith("file-1")]
+    assert states == ["pending", "queued", "downloading", "completed"]
+    assert watch.failed and not any("file-3" in line for line in view.lines)
+    assert not any(two in request for request in api.requests), "a finished task is not requested again"
 
 
-async def test_watch_of_completed_tasks_has_not_failed(fake: FakeNode, client: NodeClient) -> None:
-    done = task(1, **completed(1))
-    fake.put(done)
-    watch = Watch(client, [done])
+async def test_watch_of_completed_tasks_has_not_failed(site: ServedSite, client: NodeClient) -> None:
+    await site.put("completed")
+    watch = Watch(client, site.tasks())
     assert (await watched(watch, client)).lines == ["file-1.bin completed"]
     assert not watch.failed
 
 
-async def test_watch_all_ends_when_no_task_is_unfinished(fake: FakeNode, client: NodeClient) -> None:
-    early, late, paused = task(1, name="early"), task(2, name="late"), task(3, name="paused", status="paused")
-    fake.put(early, paused, task(4, name="old", **completed(1)))
-    fake.task_updates[early.id] = [QUEUED, running(1, 2), {}, {}, {}, completed(2)]
-
-    class Adding(RecordingView):
-        def changed(self, task: TaskResource) -> None:
-            super().changed(task)
-            if task.status == "downloading" and late.id not in fake.tasks:
-                fake.put(late)
-                fake.task_updates[late.id] = [running(1, 9), {}, {}, {}, {"status": "canceled"}]
-
-    watch = Watch(client, everything=True)
-    recorder = await watched(watch, client, Adding())
-    assert "early completed" in recorder.lines and "late canceled" in recorder.lines
-    assert not any(line.startswith(("paused", "old")) for line in recorder.lines)
-    assert watch.failed
-
-
-async def test_paused_task_is_followed_only_if_given(fake: FakeNode, client: NodeClient) -> None:
-    fake.put(task(1, name="x"))
-    fake.task_updates[task(1).id] = [running(1, 2), {"status": "paused"}, {}, {}, {}, completed(2)]
-    assert (await watched(Watch(client, everything=True), client)).lines[-1] == "x paused"
-    recorder = await watched(Watch(client, [next(iter(fake.tasks.values()))]), client)
-    assert recorder.lines == ["x paused", "x completed"]
-
-
-async def test_follow_ends_when_the_task_is_removed(fake: FakeNode, client: NodeClient) -> None:
-    fake.put(task(1, name="x"))
-    watch = Watch(client, [task(1, name="x"), task(2, name="y", **completed(1))])
-    fake.tasks.clear()
-    assert (await watched(watch, client)).lines[-1] == "x gone"
-    assert watch.failed
-
-
-async def test_follow_survives_outages_of_node_and_leader(fake: FakeNode, client: NodeClient) -> None:
-    one = task(1)
-    fake.put(one)
-    fake.task_updates[one.id] = [running(1, 2)]
-    recorder = RecordingView()
-    following = asyncio.create_task(watched(Watch(client, [one]), client, recorder))
-    await asyncio.wait_for(fake.asked.wait(), 5)
-    await fake.stop()
-    await asyncio.wait_for(recorder.troubled.wait(), 5)
-    assert "Can't reach a node" in recorder.problems[0]
-    recorder.troubled.clear()
-    fake.refusals = [NoLeader("An election is going on.")] * 30
-    await fake.start()
-    fake.task_updates[one.id] = [{}, completed(2)]
+async def test_watch_all_ends_when_no_task_is_unfinished(site: ServedSite, client: NodeClient) -> None:
+    early, *_ = await site.put("downloading", "paused", "completed")
+    watch, view = Watch(client, everything=True), RecordingView()
+    following = asyncio.create_task(watched(watch, client, view))
+    await view.shows("file-1.bin downloading")
+    [late] = await site.put("pending", out="late")
+    await view.shows("late pending")
+    await site.complete(early)
+    await view.shows("file-1.bin completed")
+    await site.commit(Cancel(late))
     await following
-    assert "An election is going on." in recorder.problems
-    assert recorder.lines[-1] == "file-1.bin completed"
+    assert view.lines == ["file-1.bin downloading", "late pending", "file-1.bin completed", "late canceled"]
+    assert watch.failed
+
+
+async def test_paused_task_is_followed_only_if_given(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    [one] = await site.put("downloading", out="x")
+    view = RecordingView()
+    following = asyncio.create_task(watched(Watch(client, everything=True), client, view))
+    await view.shows("x downloading")
+    await site.commit(Pause(one))
+    assert (await following).lines[-1] == "x paused"
+    following = asyncio.create_task(watched(Watch(client, site.tasks()), client))
+    await api.polled()
+    await site.commit(CompleteEarlier(one, 1, api.node.me.id, Result(total_bytes=2, file_count=1)))
+    assert (await following).lines == ["x paused", "x completed"]
+
+
+async def test_follow_ends_when_the_task_is_removed(site: ServedSite, client: NodeClient) -> None:
+    ids = await site.put("pending", "completed")
+    watch = Watch(client, site.tasks())
+    await site.commit(*map(Remove, ids))
+    assert (await watched(watch, client)).lines[-1] == "file-1.bin gone"
+    assert watch.failed
+
+
+async def test_follow_survives_outages_of_node_and_leader(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    [one] = await site.put("downloading")
+    view = RecordingView()
+    following = asyncio.create_task(watched(Watch(client, site.tasks()), client, view))
+    await api.polled()
+    await api.stop()
+    await until(lambda: bool(view.problems))
+    assert "Can't reach a node" in view.problems[0]
+    api.faults = [NoLeader("An election is going on.")] * 30
+    await api.start()
+    await site.complete(one)
+    await following
+    assert "An election is going on." in view.problems
+    assert view.lines[-1] == "file-1.bin completed"
 
 
 async def test_follow_fails_after_a_long_outage(
-    fake: FakeNode, client: NodeClient, monkeypatch: pytest.MonkeyPatch
+    site: ServedSite, api: ServedApi, client: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watching, "MAX_OUTAGE_S", 0.3)
-    fake.put(task(1))
-    await fake.stop()
+    await site.put("pending")
+    await api.stop()
     with pytest.raises(NotReached):
-        await watched(Watch(client, [task(1)]), client)
+        await watched(Watch(client, site.tasks()), client)
 
 
-async def test_follow_fails_if_the_node_never_answered(client: NodeClient, fake: FakeNode) -> None:
-    await fake.stop()
+async def test_follow_fails_if_the_node_never_answered(api: ServedApi, client: NodeClient) -> None:
+    await api.stop()
     with pytest.raises(NotReached):
         await watched(Watch(client, everything=True), client)
 

@@ -4,9 +4,10 @@ import asyncio
 import contextlib
 import socket
 import time
+from datetime import timedelta
 
+import msgspec
 import pytest
-from aiohttp import web
 
 from ariacluster.client import transport
 from ariacluster.client.client import NodeClient
@@ -21,16 +22,17 @@ from ariacluster.domain.errors import (
     UnknownOutcome,
     by_code,
 )
+from ariacluster.domain.settings import Strategy
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskCreate
-from tests.support.fake_node import FakeNode
-from tests.support.resources import task
+from ariacluster_node.state.commands import Cancel
+from tests.support.served_site import ServedApi, ServedSite
 
 URL = "http://origin.example/a.bin"
 SHORT = 0.6
 """A short timeout, for tests that wait for it to expire."""
 
 
-async def test_client_returns_typed_resources(fake: FakeNode, client: NodeClient) -> None:
+async def test_client_returns_typed_resources(site: ServedSite, client: NodeClient) -> None:
     made = await client.submit(TaskCreate(url=URL, out="b.bin", tags={"disk": "big"}))
     assert (made.name, made.tags, made.status) == ("b.bin", {"disk": "big"}, "pending")
     assert await client.task(made.id[:8]) == made
@@ -42,39 +44,40 @@ async def test_client_returns_typed_resources(fake: FakeNode, client: NodeClient
     assert (await client.cancel(made.id)).status == "canceled"
     assert (await client.retry(made.id)).status == "pending"
     assert made.id in await client.remove(made.id)
-    assert fake.tasks == {}
+    assert site.tasks() == []
+    beta = await site.add("beta")
     with pytest.raises(Conflict):
-        await client.remove_node("alpha")
-    assert "alpha" in await client.remove_node("id-alpha", force=True)
+        await client.remove_node("beta")
+    assert "beta" in await client.remove_node(beta.me.id, force=True)
 
 
-async def test_client_sends_parameters_in_the_body(fake: FakeNode, client: NodeClient) -> None:
+async def test_client_sends_parameters_in_the_body(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    await site.add("beta")
     made = await client.submit(TaskCreate(url=URL))
-    fake.bodies.clear()
     assert (await client.move(made.id, "beta")).worker_name == "beta"
-    assert (await client.relink(made.id, ["http://b/1", "http://c/1"], headers=["X: 1"])).url == "http://b/1"
-    assert (await client.relink(made.id, ["http://d/1"])).urls == ["http://d/1"]
-    assert (await client.drain("alpha", finish_within=90)).status == "draining"
+    mirrors = ["http://b/1", "http://c/1"]
+    assert (await client.relink(made.id, mirrors, headers=["Accept: a/b"])).urls == mirrors
+    assert (await client.relink(made.id, ["http://b/2"])).urls == ["http://b/2"]
+    assert site.leader().task(made.id).spec.headers == ("Accept: a/b",)
+    drained = await client.drain("alpha", finish_within=90)
+    assert (drained.status, drained.drain_until) == ("draining", made.created_at + timedelta(seconds=90))
     assert (await client.undrain("alpha")).status == "online"
-    assert (await client.set_limits("alpha", NodePatch(slots=None, upload_limit=5))).upload_limit == 5
-    assert (await client.update_settings(SettingsPatch(strategy="random"))).strategy == "random"
-    assert (await client.settings()).strategy == "random"
-    assert fake.bodies == [
-        b'{"node":"beta"}',
-        b'{"url":null,"urls":["http://b/1","http://c/1"],"headers":["X: 1"]}',
-        b'{"url":null,"urls":["http://d/1"],"headers":null}',
-        b'{"finish_within":90}',
-        b'{"slots":null,"upload_limit":5}',
-        b'{"strategy":"random"}',
-    ]
+    await client.set_limits("alpha", NodePatch(slots=7, download_limit=9000))
+    limited = await client.set_limits("alpha", NodePatch(slots=None, upload_limit=5000))
+    assert (limited.total_slots, limited.download_limit, limited.upload_limit) == (2, 9000, 5000)
+    before = await client.update_settings(SettingsPatch(slots=3))
+    changed = await client.update_settings(SettingsPatch(strategy="random"))
+    assert await client.settings() == changed == msgspec.structs.replace(before, strategy=Strategy.RANDOM)
+    assert not any("?" in request for request in api.requests)
 
 
-async def test_idempotent_request_is_repeated(fake: FakeNode, client: NodeClient) -> None:
+async def test_idempotent_request_is_repeated(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    await site.add("beta")
     await client.status()
-    fake.refusals = [None]
+    api.faults = [None]
     assert (await client.drain("alpha")).status == "draining"
     made = await client.submit(TaskCreate(url=URL))
-    fake.refusals = [None]
+    api.faults = [None]
     with pytest.raises(NotReached):
         await client.move(made.id, "beta")
 
@@ -90,71 +93,62 @@ async def test_problem_becomes_the_error_with_its_code(client: NodeClient) -> No
         await client.resume(made.id)
 
 
-async def test_unknown_problem_code_is_still_an_error(fake: FakeNode, client: NodeClient) -> None:
+async def test_unknown_problem_code_is_still_an_error(api: ServedApi, client: NodeClient) -> None:
     class Later(AriaClusterError):
         code, status = "a_later_invention", 418
 
-    fake.refusals = [Later("Something new.")]
+    api.faults = [Later("Something new.")]
     error = await _refused(client)
     assert error.detail == "Something new."
 
 
-async def test_lost_response_of_a_submit_adds_one_task(fake: FakeNode, client: NodeClient) -> None:
+async def test_lost_response_of_a_submit_adds_one_task(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
     await client.status()
-    fake.refusals = [None, UnknownOutcome("No answer in time."), NoLeader("An election is going on.")]
-    await client.submit(TaskCreate(url=URL))
-    assert len(fake.tasks) == len(fake.keys) == 1
+    api.faults = [None, UnknownOutcome("No answer in time."), NoLeader("An election is going on.")]
     await client.submit(TaskCreate(url=URL, force=True))
-    assert len(fake.tasks) == 2
+    assert len(site.tasks()) == 1
+    await client.submit(TaskCreate(url=URL, force=True))
+    assert len(site.tasks()) == 2
 
 
-async def test_last_error_is_raised_instead_of_a_timeout(fake: FakeNode) -> None:
-    fake.refusals = [NoLeader("An election is going on.")]
-    wanted = fake._nodes
-
-    async def late(request: web.Request) -> web.Response:
-        await asyncio.sleep(1)
-        return await wanted(request)
-
-    fake._nodes = late  # type: ignore[method-assign, assignment]
-    await fake.stop()
-    await fake.start()
-    async with NodeClient(fake.url, deadline=0.4) as client:
+async def test_last_error_is_raised_instead_of_a_timeout(api: ServedApi) -> None:
+    api.faults = [NoLeader("An election is going on."), 1.0]
+    async with NodeClient(api.url, deadline=0.4) as client:
         with pytest.raises(NoLeader):
             await client.nodes()
 
 
-async def test_request_waits_for_an_election(fake: FakeNode, client: NodeClient) -> None:
+async def test_request_waits_for_an_election(api: ServedApi, client: NodeClient) -> None:
     made = await client.submit(TaskCreate(url=URL))
-    fake.refusals = [NoLeader("An election is going on.")] * 3
+    api.faults = [NoLeader("An election is going on.")] * 3
     assert (await client.cancel(made.id)).status == "canceled"
 
 
-async def test_no_leader_is_reported_at_the_deadline(fake: FakeNode) -> None:
-    fake.refusals = [NoLeader("An election is going on.")] * 1000
-    async with NodeClient(fake.url, deadline=SHORT) as client:
+async def test_no_leader_is_reported_at_the_deadline(api: ServedApi) -> None:
+    api.faults = [NoLeader("An election is going on.")] * 1000
+    async with NodeClient(api.url, deadline=SHORT) as client:
         began = time.monotonic()
         with pytest.raises(NoLeader):
             await client.submit(TaskCreate(url=URL))
     assert time.monotonic() - began < SHORT + 2
-    assert len(fake.requests) > 2
+    assert len(api.requests) > 2
 
 
-async def test_unsafe_request_is_not_repeated(fake: FakeNode, client: NodeClient) -> None:
+async def test_unsafe_request_is_not_repeated(api: ServedApi, client: NodeClient) -> None:
     made = await client.submit(TaskCreate(url=URL))
-    fake.refusals = [None]
-    wanted = len(fake.requests)
+    api.faults = [None]
+    wanted = len(api.requests)
     with pytest.raises(NotReached):
         await client.pause(made.id)
-    assert len(fake.requests) == wanted + 1
+    assert len(api.requests) == wanted + 1
 
 
-async def test_request_waits_for_a_node_that_answered_before(fake: FakeNode, client: NodeClient) -> None:
+async def test_request_waits_for_a_node_that_answered_before(api: ServedApi, client: NodeClient) -> None:
     await client.status()
-    await fake.stop()
+    await api.stop()
     again = asyncio.create_task(client.status())
     await asyncio.sleep(0)
-    await fake.start()
+    await api.start()
     assert (await again).version == "0.1.0"
 
 
@@ -206,51 +200,50 @@ async def test_silent_node_fails_at_the_deadline() -> None:
 
 
 @pytest.mark.parametrize("page", [b"<html>hello</html>", b"[]", b"", b'{"node": 5}', b'"\xff"'])
-async def test_other_server_is_not_taken_for_a_node(fake: FakeNode, page: bytes) -> None:
-    fake.refusals = [page]
-    async with NodeClient(fake.url) as client:
+async def test_other_server_is_not_taken_for_a_node(api: ServedApi, page: bytes) -> None:
+    api.faults = [page]
+    async with NodeClient(api.url) as client:
         with pytest.raises(NotReached, match="not an Aria Cluster node"):
             await client.status()
 
 
-async def test_redirect_is_not_followed(fake: FakeNode, client: NodeClient) -> None:
-    fake.refusals = ["/status"]
+async def test_redirect_is_not_followed(api: ServedApi, client: NodeClient) -> None:
+    api.faults = ["/status"]
     with pytest.raises(NotReached, match="not an Aria Cluster node"):
         await client.status()
-    assert len(fake.requests) == 1
+    assert len(api.requests) == 1
 
 
-async def test_each_task_requests_all_pages(fake: FakeNode, client: NodeClient) -> None:
-    fake.put(*(task(number, status="failed" if number % 2 else "pending") for number in range(1, 2402)))
-    listed = [task.id async for task in client.each_task(states=["failed"])]
-    assert listed == [task.id for task in fake.tasks.values() if task.status == "failed"]
-    assert len(fake.requests) == 2
+async def test_each_task_requests_all_pages(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    ids = await site.put(*["pending"] * 2401)
+    await site.commit(*map(Cancel, ids[::2]))
+    assert [task.id async for task in client.each_task(states=["canceled"])] == ids[::2]
+    assert len(api.requests) == 2
     first = await client.page(limit=7)
     assert (len(first.tasks), first.total) == (7, 2401)
     assert first.more is not None
     second = await client.page(more=first.more)
-    assert second.tasks[0].id == list(fake.tasks)[7]
+    assert second.tasks[0].id == ids[7]
 
 
-async def test_tasks_by_id_splits_long_lists(fake: FakeNode, client: NodeClient) -> None:
-    fake.put(*(task(number) for number in range(1, 251)))
-    found = await client.tasks_by_id([*fake.tasks, "0" * 16])
-    assert list(found) == list(fake.tasks)
-    assert len(fake.requests) == 3
+async def test_tasks_by_id_splits_long_lists(site: ServedSite, api: ServedApi, client: NodeClient) -> None:
+    ids = await site.put(*["pending"] * 250)
+    assert list(await client.tasks_by_id([*ids, "0" * 16])) == ids
+    assert len(api.requests) == 3
 
 
 @pytest.mark.parametrize("ref", ["../status", "a/b", "a?b#c", "%2e%2e", "ä\x00"])
-async def test_reference_cannot_change_the_path(fake: FakeNode, client: NodeClient, ref: str) -> None:
+async def test_reference_cannot_change_the_path(api: ServedApi, client: NodeClient, ref: str) -> None:
     with pytest.raises(TaskNotFound):
         await client.task(ref)
-    assert fake.requests[0].startswith("GET /tasks/")
+    assert api.requests[0].startswith("GET /tasks/")
 
 
 @pytest.mark.parametrize("ref", ["", ".", ".."])
-async def test_empty_reference_is_rejected_without_a_request(fake: FakeNode, client: NodeClient, ref: str) -> None:
+async def test_empty_reference_is_rejected_without_a_request(api: ServedApi, client: NodeClient, ref: str) -> None:
     with pytest.raises(InvalidInput):
         await client.remove(ref)
-    assert fake.requests == []
+    assert api.requests == []
 
 
 async def _refused(client: NodeClient) -> AriaClusterError:
