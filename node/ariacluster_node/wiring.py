@@ -17,11 +17,11 @@ from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
 from ariacluster_node.api import metrics as metrics_api
-from ariacluster_node.api import peer_files
+from ariacluster_node.api import peers
 from ariacluster_node.api.app import make_app
-from ariacluster_node.api.http import Services
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2.origin_probe import OriginProbe
 from ariacluster_node.aria2_rpc import routes as aria2_rpc
@@ -153,10 +153,8 @@ class Wiring:
         app = make_app(self.services, guard=guard)
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
-        peer_files.add_document_routes(app, self.documents)
         files_api.add_routes(app, self.task_files, self.share_links)
-        peer_files.add_copy_routes(app, self.file_sender)
-        peer_files.add_partial_routes(app, self.handoff_source)
+        peers.add_routes(app, self.documents, self.handoff_source, self.file_sender)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         details = Details(self.services, lists, self.documents)
         methods = Aria2Methods(self.services, lists, details, secret=self.settings.rpc_secret)
@@ -260,7 +258,7 @@ class Wiring:
         self.services = Services(
             peer_addresses=adapters.peer_addresses,
             owner_token=secrets.token_hex(32),
-            tasks=task_actions,
+            task_actions=task_actions,
             node_actions=node_actions,
             cluster_status=self.cluster_status,
             replica=replica,

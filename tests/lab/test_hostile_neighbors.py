@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from ariacluster_node.api.limits import MAX_PER_CLIENT, MAX_STREAMS
+from ariacluster_node.api.limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS
 
 from . import available
 from .host import Host
@@ -32,9 +32,9 @@ async def test_one_machine_gets_only_its_share_of_streams_and_connections() -> N
         await lab.one_cluster(within=40)
         statuses = [await hold_request(stack, greedy, server, "/events") for _ in range(MAX_STREAMS + 5)]
         assert statuses.count(200) == MAX_STREAMS
-        for _ in range(MAX_PER_CLIENT + 20):
+        for _ in range(MAX_CLIENT_CONNECTIONS + 20):
             await hold_request(stack, greedy, server, "/livez")
         connections = await server.exec("ss", "-Htn", "state", "established", "dst", greedy.address)
-        assert MAX_STREAMS <= len(connections.output.splitlines()) <= MAX_PER_CLIENT
+        assert MAX_STREAMS <= len(connections.output.splitlines()) <= MAX_CLIENT_CONNECTIONS
         assert await hold_request(stack, other, server, "/events") == 200
         assert "anyone on this network" in (await server.exec(sys.executable, "-m", "ariacluster", "status")).output

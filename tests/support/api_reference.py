@@ -2,7 +2,7 @@
 
 from ariacluster.protocol.events import MAX_TOP, PERIOD, TOPICS
 from ariacluster.protocol.routes import MAX_BATCH, MAX_LIMIT, MAX_WATCHED, SORTS
-from ariacluster_node.api.events import HEARTBEAT, STALL_TIMEOUT_S
+from ariacluster_node.api.events import HEARTBEAT_S, STALL_TIMEOUT_S
 from ariacluster_node.api.openapi import document
 from ariacluster_node.tasks.query import SNAPSHOT_S
 
@@ -91,7 +91,7 @@ curl -N 'localhost:8000/events?topics=history'
 Numbers are the same on all nodes. If you lose the connection, continue on any node with `Last-Event-ID` or `since`, and
 you miss nothing. Over a WebSocket you can change your selection at any time: `{{"watch": [IDS], "top": N}}`.
 
-After {HEARTBEAT:.0f} s without events, the node sends a comment or a ping. It disconnects clients that don't read for
+After {HEARTBEAT_S:.0f} s without events, the node sends a comment or a ping. It disconnects clients that don't read for
 {
     STALL_TIMEOUT_S:.0f} s, or that have a megabyte waiting (`slow_reader`). In Python, `ariacluster.client.events.EventStream`
 handles all of this.

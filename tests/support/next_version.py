@@ -42,11 +42,8 @@ from aiohttp import web  # noqa: E402
 
 from ariacluster_node import main, node, wiring  # noqa: E402
 from ariacluster_node.api.app import make_app  # noqa: E402
-from ariacluster_node.api.http import (  # noqa: E402
-    SERVICES,
-    Services,
-    json_response,
-)
+from ariacluster_node.api.responses import json_response  # noqa: E402
+from ariacluster_node.api.services import SERVICES, Services  # noqa: E402
 from ariacluster_node.state.replica import Replica  # noqa: E402
 
 

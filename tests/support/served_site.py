@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.api import limits
-from ariacluster_node.api.app import Handler
-from ariacluster_node.api.http import error_response
+from ariacluster_node.api.responses import error_response
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
 
 from .fake_site import WELCOME, FakeSite, SiteNode, until

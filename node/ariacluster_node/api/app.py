@@ -1,28 +1,28 @@
 """Build the node's HTTP application: routes, request checks and error responses."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import structlog
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_node.api import cluster, health, history, limits, nodes, openapi, peers, settings, tasks
-from ariacluster_node.api.http import MAX_BODY, SERVICES, STALE_READ, Services, error_response
+from ariacluster_node.api import cluster, health, history, limits, nodes, openapi, settings, tasks
+from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
+from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.services import SERVICES, STALE_READ, Services
 from ariacluster_node.state import replica
 from ariacluster_node.system.concurrency import thread_slot
 
 log = structlog.get_logger()
 
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
 
 def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Application:
-    """Return the application."""
+    """Return the application with the routes that need only `services`. The wiring adds the others."""
     check = (guard or RequestGuard()).check
 
     @web.middleware
@@ -36,12 +36,12 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
 
     app = web.Application(
         middlewares=[client_middleware, error_middleware, guard_middleware, catch_up_middleware],
-        client_max_size=MAX_BODY,
+        client_max_size=MAX_BODY_BYTES,
     )
     app[SERVICES] = services
     limits.add_to(app)
     app.on_response_prepare.append(_add_headers)
-    for module in (tasks, nodes, settings, cluster, history, openapi, health, peers):
+    for module in (tasks, nodes, settings, cluster, history, openapi, health):
         app.add_routes(module.routes)
     app.router.add_get("/", start_page)
     return app
@@ -72,7 +72,7 @@ async def client_middleware(request: web.Request, handler: Handler) -> web.Strea
 
 @web.middleware
 async def catch_up_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Let only a node that is up to date refuse a read: clients forget a task after a 404, and give up after a 409."""
+    """Catch up and repeat a stale read that ends in 404 or 409: clients would forget the task, or give up."""
     try:
         return await handler(request)
     except (NotFound, Conflict):
@@ -91,7 +91,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     except AriaClusterError as error:
         return error_response(error)
     except web.HTTPRequestEntityTooLarge:
-        return error_response(PayloadTooLarge("request.too_large", most=MAX_BODY))
+        return error_response(PayloadTooLarge("request.too_large", most=MAX_BODY_BYTES))
     except web.HTTPNotFound:
         return error_response(NotFound("request.path", path=request.path))
     except web.HTTPMethodNotAllowed as error:

@@ -6,9 +6,11 @@ from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import MergeRequest, RecoverRequest, TransferRequest
-from ariacluster_node.api.http import SERVICES, json_response, parse_body, write_services
 from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.request_parsing import parse_body
+from ariacluster_node.api.responses import json_response
 from ariacluster_node.api.route_declarations import Routes
+from ariacluster_node.api.services import SERVICES, write_services
 
 routes = Routes()
 

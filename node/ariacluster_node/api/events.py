@@ -11,16 +11,17 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, 
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
 from ariacluster_node.api import limits
-from ariacluster_node.api.http import check_query, int_param, read_services, split_commas
-from ariacluster_node.api.limits import messages
+from ariacluster_node.api.request_parsing import check_query, int_param, split_commas
+from ariacluster_node.api.responses import abort_connection
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
+from ariacluster_node.api.services import read_services
 from ariacluster_node.events.hub import EventHub, Subscription
 
 routes = Routes()
 
 HUB: web.AppKey[EventHub] = web.AppKey("event_hub", EventHub)
 
-HEARTBEAT = 10.0
+HEARTBEAT_S = 10.0
 """Seconds without events after which a comment or ping is sent."""
 
 STALL_TIMEOUT_S = 10.0
@@ -80,7 +81,7 @@ async def events(request: web.Request) -> web.StreamResponse:
     since = _parse_since(request)
     await read_services(request)  # so that the first frame includes all confirmed writes
     socket = web.WebSocketResponse(
-        heartbeat=HEARTBEAT, max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
+        heartbeat=HEARTBEAT_S, max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
     )
     with limits.stream_of(request):
         async with request.app[HUB].subscribe(topics, since=since, watch=watch, top=top) as subscription:
@@ -95,13 +96,13 @@ async def _serve_sse(request: web.Request, subscription: Subscription) -> web.St
     try:
         with contextlib.suppress(EOFError):
             while True:
-                frames = await subscription.next(HEARTBEAT)
+                frames = await subscription.next(HEARTBEAT_S)
                 async with asyncio.timeout(STALL_TIMEOUT_S):
                     await response.write(b"".join(frame.sse for frame in frames) or b":\n\n")
         async with asyncio.timeout(CLOSE_TIMEOUT_S):
             await response.write_eof()
     except (TimeoutError, ConnectionError):
-        _abort(request)
+        abort_connection(request)
     return response
 
 
@@ -121,17 +122,17 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
     try:
         with contextlib.suppress(EOFError):
             while True:
-                for frame in await subscription.next(HEARTBEAT):
+                for frame in await subscription.next(HEARTBEAT_S):
                     async with asyncio.timeout(STALL_TIMEOUT_S):
                         await socket.send_str(frame.json.decode())
         async with asyncio.timeout(2 * CLOSE_TIMEOUT_S):
             await socket.close(code=SUBSCRIPTION_ENDED, message=subscription.end_code.encode())
     except (TimeoutError, ConnectionError):
-        _abort(request)
+        abort_connection(request)
 
 
 async def _receive(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
-    async for frame in messages(request, socket):
+    async for frame in limits.messages(request, socket):
         if frame.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
             return
         try:
@@ -151,12 +152,6 @@ def _parse_watch(text: str) -> Watch:
     if not 0 <= watch.top <= MAX_TOP:
         raise InvalidInput("input.range", least=0, most=MAX_TOP, field="top")
     return watch
-
-
-def _abort(request: web.Request) -> None:
-    """Drop the connection without a closing handshake, which a stalled client would not read."""
-    if request.transport is not None:
-        request.transport.abort()
 
 
 def _parse_topics(text: str | None) -> list[str]:

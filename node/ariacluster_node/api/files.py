@@ -23,18 +23,9 @@ from ariacluster.protocol.browser_headers import (
 from ariacluster.protocol.problems import error_of_peer
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api import limits
-from ariacluster_node.api.http import (
-    SERVICES,
-    bool_param,
-    check_query,
-    json_response,
-    parse_body,
-    read_response,
-    read_services,
-    split_commas,
-    write_services,
-)
 from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.request_parsing import bool_param, check_query, parse_body, split_commas
+from ariacluster_node.api.responses import abort_connection, json_response, read_response
 from ariacluster_node.api.route_declarations import (
     FLAG,
     TASK_ID,
@@ -44,6 +35,7 @@ from ariacluster_node.api.route_declarations import (
     Routes,
     integer,
 )
+from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.cluster.peer_client import PeerResponse
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
@@ -68,7 +60,7 @@ INLINE = Parameter("inline", "Let the browser play or show the file instead of s
 RANGE = Parameter("Range", "Part of the file: `bytes=FIRST-LAST`.", TEXT, "header")
 TOKEN = Parameter("token", "From `POST /tasks/{id}/share`.", TEXT, "path")
 NAME = Parameter("name", "Any name; it only makes the link readable.", TEXT, "path")
-CHOSEN = Parameter("files", "Numbers of the files, separated by commas. By default, all.", TEXT)
+FILE_NUMBERS = Parameter("files", "Numbers of the files, separated by commas. By default, all.", TEXT)
 
 
 def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) -> None:
@@ -88,7 +80,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
 async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
-    task = services.tasks.find(request.match_info["id"])
+    task = services.task_actions.find(request.match_info["id"])
     with limits.relay_of(request):
         return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
 
@@ -103,10 +95,10 @@ async def list_files(request: web.Request) -> web.Response:
     headers=("Content-Disposition", "ETag"),
 )
 async def get_file(request: web.Request) -> web.StreamResponse:
-    task_id, index = full_task_id(request.match_info["id"]), _index(request.match_info["index"], "index")
+    task_id, index = full_task_id(request.match_info["id"]), _parse_index(request.match_info["index"], "index")
     check_query(request, "inline", "fresh")
     services = await read_services(request)
-    return await _respond_with_file(request, services.tasks.find(task_id), index)
+    return await _respond_with_file(request, services.task_actions.find(task_id), index)
 
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
@@ -129,16 +121,16 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     paths.TASK_ARCHIVE,
     "Download the files of a completed task as an uncompressed zip archive",
     ("application/zip", str),
-    parameters=(FULL_ID, CHOSEN),
+    parameters=(FULL_ID, FILE_NUMBERS),
     errors=(TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition",),
 )
 async def get_archive(request: web.Request) -> web.StreamResponse:
     task_id = full_task_id(request.match_info["id"])
     check_query(request, "files", "fresh")
-    indexes = {_index(text, "files") for text in split_commas(request.query.get("files"))}
+    indexes = {_parse_index(text, "files") for text in split_commas(request.query.get("files"))}
     services = await read_services(request)
-    return await _respond_with_archive(request, services.tasks.find(task_id), indexes)
+    return await _respond_with_archive(request, services.task_actions.find(task_id), indexes)
 
 
 async def _respond_with_archive(request: web.Request, task: Task, indexes: Collection[int]) -> web.StreamResponse:
@@ -166,8 +158,8 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 async def copy(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.MoveRequest)
     services = await write_services(request)
-    task, target = services.tasks.find(request.match_info["id"]), services.node_actions.named(body.node)
-    return json_response(await services.tasks.copy(task.id, target), status=201)
+    task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
+    return json_response(await services.task_actions.copy(task.id, target), status=201)
 
 
 @routes.operation(
@@ -182,12 +174,12 @@ async def copy(request: web.Request) -> web.Response:
 async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
     services = await write_services(request)
-    task = services.tasks.find(request.match_info["id"])
-    token, end = request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
-    # A name that reached this node will do so again, but `localhost` doesn't help other machines.
+    task = services.task_actions.find(request.match_info["id"])
+    token, expires_at = request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
+    # The link keeps the host name that the client used, unless that would lead other machines to themselves.
     host = services.local_node.member.api_address if _is_loopback(request.host) else request.host
     url = f"{request.scheme}://{host}" + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
-    return json_response(resources.ShareResource(url=url, expires_at=to_datetime(end)))
+    return json_response(resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
 
 
 @routes.operation(
@@ -200,7 +192,7 @@ async def share(request: web.Request) -> web.Response:
 )
 async def revoke_links(request: web.Request) -> web.Response:
     services = await write_services(request)
-    task = services.tasks.find(request.match_info["id"])
+    task = services.task_actions.find(request.match_info["id"])
     await request.app[SHARE_LINKS].revoke(task)
     return json_response({"message": f"All links to {name_of(task)} are revoked."})
 
@@ -241,20 +233,22 @@ async def _relay(request: web.Request, node: str, path: str, name: str, *, inlin
     query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
     path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
     with limits.relay_of(request):
-        async with request.app[FILES].request_file(node, request.method, path, headers) as answer:
-            if answer.status >= 400 and answer.status != 416:
-                raise await _read_error(answer)
-            headers = relayed_file_headers(answer.status, answer.headers, name, inline=inline)
-            return await _stream(request, web.StreamResponse(status=answer.status, headers=headers), answer.blocks())
+        async with request.app[FILES].request_file(node, request.method, path, headers) as peer_response:
+            if peer_response.status >= 400 and peer_response.status != 416:
+                raise await _read_error(peer_response)
+            headers = relayed_file_headers(peer_response.status, peer_response.headers, name, inline=inline)
+            return await _stream(
+                request, web.StreamResponse(status=peer_response.status, headers=headers), peer_response.blocks()
+            )
 
 
-async def _read_error(answer: PeerResponse) -> AriaClusterError:
+async def _read_error(peer_response: PeerResponse) -> AriaClusterError:
     body = bytearray()
-    async for block in answer.blocks():
+    async for block in peer_response.blocks():
         body += block
         if len(body) > MAX_PROBLEM_BYTES:
             break
-    return error_of_peer(answer.status, bytes(body))
+    return error_of_peer(peer_response.status, bytes(body))
 
 
 async def _send_file(request: web.Request, content: FileContent, *, inline: bool) -> web.StreamResponse:
@@ -268,7 +262,7 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
     if request.headers.get("If-Range", content.etag) in (content.etag, modified):
         match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
         if match and any(match.groups()):  # servers ignore ranges that they do not understand
-            start, stop = _part(match[1], match[2], content.length)
+            start, stop = _parse_range(match[1], match[2], content.length)
             if start >= stop:
                 headers = {"Content-Range": f"bytes */{content.length}", "Accept-Ranges": "bytes"}
                 return web.Response(status=416, headers=headers)
@@ -278,7 +272,7 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
     return await _stream(request, web.StreamResponse(status=status, headers=headers), content.read(start, stop))
 
 
-def _part(first: str, last: str, length: int) -> tuple[int, int]:
+def _parse_range(first: str, last: str, length: int) -> tuple[int, int]:
     """Return start and end (exclusive) of a range (RFC 9110, section 14.1.2); an empty one can't be satisfied."""
     if not first:
         return max(0, length - int(last)), length
@@ -298,8 +292,7 @@ async def _stream(
         await response.write_eof()
     except (AriaClusterError, ConnectionError) as error:
         log.info("file not sent completely", path=request.path, reason=str(error))
-        if request.transport is not None:
-            request.transport.abort()
+        abort_connection(request)
     return response
 
 
@@ -311,7 +304,7 @@ def _is_loopback(host: str) -> bool:
         return name == "localhost" or name.endswith(".localhost")
 
 
-def _index(text: str, field: str) -> int:
+def _parse_index(text: str, field: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 9 and 0 < int(text) <= MAX_INDEX):
         raise InvalidInput("request.file_number", field=field)
     return int(text)

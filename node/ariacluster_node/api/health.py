@@ -5,8 +5,10 @@ from aiohttp import web
 
 from ariacluster.domain.errors import NoLeader, NotReady
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.http import SERVICES, check_query, json_response
+from ariacluster_node.api.request_parsing import check_query
+from ariacluster_node.api.responses import json_response
 from ariacluster_node.api.route_declarations import Parameter, Routes
+from ariacluster_node.api.services import SERVICES
 
 routes = Routes()
 

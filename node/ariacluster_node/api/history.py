@@ -5,8 +5,10 @@ from aiohttp import web
 from ariacluster.domain.history import Kind
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.http import check_query, int_param, read_response, read_services, split_commas
+from ariacluster_node.api.request_parsing import check_query, int_param, split_commas
+from ariacluster_node.api.responses import read_response
 from ariacluster_node.api.route_declarations import COMMA_LIST, LIMIT, TEXT, Parameter, Routes, integer
+from ariacluster_node.api.services import read_services
 from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()

@@ -1,14 +1,14 @@
-"""Limit what one client can take: connections, memory, streams and threads.
+"""Run the HTTP server so that no client can take all connections, memory, streams or threads.
 
-Clients that send no request or do not read their response are dropped.
+`ConnectionLimiter` guards the sockets: it drops clients that open too many, send no request or don't read their response.
+The quotas in the application guard the work of the handlers: they answer with `Overloaded`, or make the request wait.
 """
 
 import asyncio
-import contextlib
 import resource
 import socket
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 from aiohttp import StreamReader, WSMessage, web
 
@@ -16,13 +16,45 @@ from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 
+MAX_CONNECTIONS = 1_500
+"""Limit of open connections. Files and the node's other sockets need file descriptors, too."""
+
+MAX_CLIENT_CONNECTIONS = 300
+"""Connections of one client. Browsers open about six."""
+
+MAX_SILENT_CONNECTIONS = 256
+"""Connections that have sent no request yet. Honest clients do so at once; the client with the most loses its oldest."""
+
+REQUEST_TIMEOUT_S = 10.0
+"""Time limit for the headers of the first request."""
+
+WRITE_TIMEOUT_S = 30.0
+"""Time after which a client that reads nothing of its response is disconnected."""
+
+KEEPALIVE_S = 60.0
+"""Time for which an idle connection stays open for another request."""
+
+UNUSED_S = 5.0
+"""Idle time after which a client at its limit loses a connection for a new one. Earlier, a request may be on its way."""
+
+SWEEP_INTERVAL_S = 2.0
+"""Interval at which the time limits are checked."""
+
+SMALL_INPUT_BYTES = 64 * 1024
+"""A connection that holds no more than this is never closed for the memory that others take."""
+
+FRAMING_BYTES = 64
+"""Allowance for input that no handler sees, such as line ends, frame headers and pings: per message, and per sweep."""
+
+BACKLOG = 512
+
 MAX_STREAMS = 64
 """Event streams and RPC WebSockets of one client. A web app needs one for all its users."""
 
-MAX_BODY_BYTES = 64 * 1024 * 1024
+MAX_CLIENT_BODY_BYTES = 64 * 1024 * 1024
 """Request and response bodies of one client that are in memory. The largest body has half of that."""
 
-MAX_ALL_BODY_BYTES = 4 * MAX_BODY_BYTES
+MAX_ALL_BODY_BYTES = 4 * MAX_CLIENT_BODY_BYTES
 
 SMALL_RESPONSE_BYTES = 128 * 1024
 """Smaller responses are not counted: the limit of connections is enough for them."""
@@ -31,26 +63,60 @@ MAX_RELAYS = 160
 """Requests of one client that wait for another node. A web app needs them for all its users."""
 
 MAX_ALL_RELAYS = 256
-"""The other node counts them as ours, and we must keep some of our 300 connections for heartbeats and copies."""
+"""The other node counts all relays as one client. This leaves some of `MAX_CLIENT_CONNECTIONS` for heartbeats and copies."""
 
 MAX_CONCURRENT_BATCHES = 3
 """Batches, imports and bulk actions of one client; further ones wait. 30 kB may take 10 MB and half a second."""
 
 MAX_THREADS = 1
-"""Threads that parse for one client; further work waits. All disk access needs the same few threads."""
+"""Threads that parse for one client; further work waits, because disk access needs the same few threads."""
 
-STREAMS: web.AppKey[Quota] = web.AppKey("streams", Quota)
-BODIES: web.AppKey[Quota] = web.AppKey("bodies", Quota)
-RELAYS: web.AppKey[Quota] = web.AppKey("relays", Quota)
-BATCHES: web.AppKey[ConcurrencyLimit] = web.AppKey("batches", ConcurrencyLimit)
-THREADS: web.AppKey[ConcurrencyLimit] = web.AppKey("threads", ConcurrencyLimit)
+STREAMS = web.AppKey("streams", Quota)
+BODIES = web.AppKey("bodies", Quota)
+RELAYS = web.AppKey("relays", Quota)
+BATCHES = web.AppKey("batches", ConcurrencyLimit)
+THREADS = web.AppKey("threads", ConcurrencyLimit)
 
 _BODY_BYTES = web.RequestKey("body_bytes", int)
 
 
+@asynccontextmanager
+async def running_server(application: web.Application, *listeners: socket.socket) -> AsyncIterator["ConnectionLimiter"]:
+    """Serve the application on the sockets `listeners` while the block runs.
+
+    At the end, event streams are closed, and requests in progress have two seconds to finish.
+    """
+    runner = web.AppRunner(
+        application,
+        access_log=None,
+        handler_cancellation=True,
+        shutdown_timeout=2.0,
+        keepalive_timeout=KEEPALIVE_S,
+        auto_decompress=False,  # protects against decompression bombs
+    )
+    await runner.setup()
+    try:
+        assert runner.server is not None
+        limiter = ConnectionLimiter(runner.server)
+        loop = asyncio.get_running_loop()
+        servers = [await loop.create_server(limiter, sock=listener, backlog=BACKLOG) for listener in listeners]
+        sweeper = asyncio.create_task(limiter.sweep())
+        try:
+            yield limiter
+        finally:
+            sweeper.cancel()
+            for server in servers:
+                server.close()
+    finally:
+        await runner.cleanup()
+
+
+# -- quotas of the handlers ----------------------------------------------------------------------------------------
+
+
 def add_to(app: web.Application) -> None:
     app[STREAMS] = Quota(MAX_STREAMS)
-    app[BODIES] = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
+    app[BODIES] = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
     app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
     app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
     app[THREADS] = ConcurrencyLimit(MAX_THREADS)
@@ -74,12 +140,12 @@ def take_body(request: web.Request, length: int) -> None:
 
 
 async def send_counted(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-    """Send a large response now, so that it counts until the client has read it. Raises `Overloaded`, but never for a request
-    that has changed something."""
+    """Send a large response now, so that it counts until the client has read it. Raises `Overloaded`, but only for a GET: the
+    client of a write must learn its result."""
     if not response.prepared and (length := response.content_length or 0) > SMALL_RESPONSE_BYTES:
-        is_refused = not request.app[BODIES].take(request.remote, length) and request.method == "GET"
+        fits = request.app[BODIES].take(request.remote, length)
         try:
-            if is_refused:
+            if not fits and request.method == "GET":
                 raise Overloaded("request.overloaded")
             await send_now(request, response)
         finally:
@@ -97,42 +163,25 @@ async def send_now(request: web.Request, response: web.StreamResponse) -> web.St
 
 
 def release_body(request: web.Request) -> None:
-    """Call this when the request has been handled."""
+    """Give back what `take_body` has counted, once the request has been handled."""
     if length := request.pop(_BODY_BYTES, 0):
         request.app[BODIES].release(request.remote, length)
 
 
-MAX_CONNECTIONS = 1_500
-"""Limit of open connections. Files and the node's other sockets need file descriptors, too."""
+async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
+    """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
+    connection = request.transport and request.transport.get_protocol()
+    async for received in socket:
+        data = received.data.encode() if isinstance(received.data, str) else received.data
+        length = len(data) if isinstance(data, bytes) else 0
+        del data
+        yield received
+        del received  # otherwise an idle socket would keep its last message in memory
+        if isinstance(connection, Connection):
+            connection.count(-length - FRAMING_BYTES)
 
-MAX_PER_CLIENT = 300
-"""Limit for one client. Browsers open about six."""
 
-MAX_IDLE = 256
-"""Limit of connections without a request yet; above it, the client with most loses one. A request takes milliseconds."""
-
-REQUEST_TIMEOUT_S = 10.0
-"""Time limit for the headers of the first request."""
-
-WRITE_TIMEOUT_S = 30.0
-"""Time after which a client that reads nothing of its response is disconnected."""
-
-KEEPALIVE_S = 60.0
-"""Time for which an idle connection stays open for another request."""
-
-UNUSED_S = 5.0
-"""Time after which an idle connection may be closed for a new one of its client. Until then, a request may be on its way."""
-
-SWEEP_INTERVAL_S = 2.0
-"""Interval at which the time limits are checked."""
-
-SMALL_INPUT_BYTES = 64 * 1024
-"""A connection that holds no more than this is never closed for the memory that others take."""
-
-FRAMING_BYTES = 64
-"""Allowance for input that no handler sees, such as line ends, frame headers and pings: per message, and per sweep."""
-
-BACKLOG = 512
+# -- connections ---------------------------------------------------------------------------------------------------
 
 
 class Connection(asyncio.Protocol):
@@ -149,7 +198,7 @@ class Connection(asyncio.Protocol):
         """Requests in progress."""
         self.held = 0
         """Received bytes that aiohttp keeps in memory: headers, pipelined requests and parts of WebSocket messages. Bodies
-        are counted by `quotas.take_body`."""
+        are counted by `take_body`."""
         self._body: StreamReader | None = None
         self._body_bytes = 0
 
@@ -170,7 +219,7 @@ class Connection(asyncio.Protocol):
         length, self._body_bytes = length - (body_bytes - self._body_bytes), body_bytes
         self._limiter.hold(self._handler, length)
 
-    @contextlib.contextmanager
+    @contextmanager
     def serving(self, request: web.BaseRequest) -> Iterator[None]:
         """Count a request while the block runs."""
         self.requests += 1
@@ -219,8 +268,8 @@ class ConnectionLimiter:
         self._max_connections = min(MAX_CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
         self._connections: dict[web.RequestHandler, Connection] = {}
         self._silent: dict[web.RequestHandler, Connection] = {}  # no request yet
-        self._quota = Quota(MAX_PER_CLIENT)
-        self._held = Quota(MAX_BODY_BYTES, MAX_ALL_BODY_BYTES)
+        self._connection_quota = Quota(MAX_CLIENT_CONNECTIONS)
+        self._memory_quota = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
 
     def __call__(self) -> Connection:
         return Connection(self, self._server())
@@ -231,10 +280,10 @@ class ConnectionLimiter:
 
     def opened(self, handler: web.RequestHandler, connection: Connection) -> None:
         self._connections[handler] = self._silent[handler] = connection
-        if not self._quota.take(connection.address):
+        if not self._connection_quota.take(connection.address):
             unused = self._idle(connection.opened_at - UNUSED_S)
             self._abort(next((other for other, address in unused if address == connection.address), handler))
-        if len(self._silent) > MAX_IDLE:
+        if len(self._silent) > MAX_SILENT_CONNECTIONS:
             self._abort(oldest_of_greediest({other: known.address for other, known in self._silent.items()}))
         if len(self._connections) > self._max_connections:
             addresses = {other: known.address for other, known in self._connections.items()}
@@ -251,7 +300,11 @@ class ConnectionLimiter:
         if (connection := self._connections.get(handler)) is not None:
             length = max(length, -connection.held)
             connection.held += length
-            if not self._held.take(connection.address, length) and length > 0 and connection.held > SMALL_INPUT_BYTES:
+            if (
+                not self._memory_quota.take(connection.address, length)
+                and length > 0
+                and connection.held > SMALL_INPUT_BYTES
+            ):
                 self._abort(handler)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -265,8 +318,8 @@ class ConnectionLimiter:
     def closed(self, handler: web.RequestHandler) -> None:
         self._silent.pop(handler, None)
         if (connection := self._connections.pop(handler, None)) is not None:
-            self._quota.release(connection.address)
-            self._held.release(connection.address, connection.held)
+            self._connection_quota.release(connection.address)
+            self._memory_quota.release(connection.address, connection.held)
 
     async def sweep(self) -> None:
         """Close connections that exceed a time limit, until cancelled."""
@@ -280,57 +333,11 @@ class ConnectionLimiter:
                 for handler, connection in self._silent.items()
                 if now - connection.opened_at > REQUEST_TIMEOUT_S
             ]
-            for handler in [
-                *late,
-                *(handler for handler, connection in self._connections.items() if connection.is_stuck(now)),
-            ]:
+            stuck = [handler for handler, connection in self._connections.items() if connection.is_stuck(now)]
+            for handler in late + stuck:
                 self._abort(handler)
 
     def _abort(self, handler: web.RequestHandler) -> None:
         if (connection := self._connections.get(handler)) is not None:
             self.closed(handler)
             connection.abort()
-
-
-async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
-    """Yield the messages of a WebSocket. Each counts against its client's share until it has been handled."""
-    connection = request.transport and request.transport.get_protocol()
-    async for received in socket:
-        data = received.data.encode() if isinstance(received.data, str) else received.data
-        length = len(data) if isinstance(data, bytes) else 0
-        del data
-        yield received
-        del received  # or an idle socket would keep its memory
-        if isinstance(connection, Connection):
-            connection.count(-length - FRAMING_BYTES)
-
-
-@contextlib.asynccontextmanager
-async def running_server(application: web.Application, *listeners: socket.socket) -> AsyncIterator[ConnectionLimiter]:
-    """Serve the application on the sockets `listeners` while the block runs.
-
-    At the end, event streams are closed, and requests in progress have two seconds to finish.
-    """
-    runner = web.AppRunner(
-        application,
-        access_log=None,
-        handler_cancellation=True,
-        shutdown_timeout=2.0,
-        keepalive_timeout=KEEPALIVE_S,
-        auto_decompress=False,  # protects against decompression bombs
-    )
-    await runner.setup()
-    try:
-        assert runner.server is not None
-        limiter = ConnectionLimiter(runner.server)
-        loop = asyncio.get_running_loop()
-        servers = [await loop.create_server(limiter, sock=listener, backlog=BACKLOG) for listener in listeners]
-        sweeper = asyncio.create_task(limiter.sweep())
-        try:
-            yield limiter
-        finally:
-            sweeper.cancel()
-            for server in servers:
-                server.close()
-    finally:
-        await runner.cleanup()

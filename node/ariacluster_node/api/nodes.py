@@ -6,17 +6,8 @@ from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import DrainRequest, NodePatch
 from ariacluster.protocol.resources import NodeResource
-from ariacluster_node.api.http import (
-    bool_param,
-    check_query,
-    int_param,
-    json_response,
-    paging_headers,
-    parse_body,
-    read_response,
-    read_services,
-    write_services,
-)
+from ariacluster_node.api.request_parsing import bool_param, check_query, int_param, parse_body
+from ariacluster_node.api.responses import json_response, paging_headers, read_response
 from ariacluster_node.api.route_declarations import (
     CURSOR,
     FLAG,
@@ -28,6 +19,7 @@ from ariacluster_node.api.route_declarations import (
     Routes,
     integer,
 )
+from ariacluster_node.api.services import read_services, write_services
 from ariacluster_node.system.response_budget import fitting
 
 routes = Routes()

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import problems
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api import cluster, events, files, health, history, metrics, nodes, settings, tasks
-from ariacluster_node.api.http import check_query
+from ariacluster_node.api.request_parsing import check_query
 from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes
 
 routes = Routes()

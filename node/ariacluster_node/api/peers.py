@@ -1,8 +1,9 @@
-"""Requests between nodes: join, exchange of known nodes, and the report stream.
+"""Requests between nodes: join, known nodes, status reports, uploaded documents, partial downloads and copies.
 
-Only the report stream requires the cluster key; a node that wants to join doesn't have it yet.
+All but the first two require the cluster key; a node that wants to join doesn't have it yet.
 """
 
+import asyncio
 import hmac
 from contextlib import suppress
 
@@ -11,12 +12,19 @@ import structlog
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
+from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.http import SERVICES, error_response, json_response, parse_body
 from ariacluster_node.api.limits import messages
-from ariacluster_node.cluster.peer_messages import MAX_REPORT, STREAM_REFUSED, decode_report, encode, peer_token
+from ariacluster_node.api.request_parsing import parse_body, read_body
+from ariacluster_node.api.responses import abort_connection, error_response, json_response
+from ariacluster_node.api.services import SERVICES
+from ariacluster_node.cluster import peer_messages
+from ariacluster_node.cluster.peer_client import FileRange
+from ariacluster_node.files.copy_transfers import FileSender
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
+from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.worker.handoff import HandoffSource
 from ariacluster_node.worker.heartbeats import LeaderStream
 
 log = structlog.get_logger()
@@ -28,6 +36,18 @@ HEARTBEAT_S = 3.0
 
 CLOSE_TIMEOUT_S = 0.5
 """Time to wait for the other node to close its side."""
+
+SEND_TIMEOUT_S = 60.0
+"""Time limit for sending one block of a partial download, which stays in memory until then."""
+
+DOCUMENTS = web.AppKey("documents", Documents)
+HANDOFF_SOURCE = web.AppKey("handoff_source", HandoffSource)
+FILE_SENDER = web.AppKey("file_sender", FileSender)
+
+
+def add_routes(app: web.Application, documents: Documents, handoff_source: HandoffSource, sender: FileSender) -> None:
+    app[DOCUMENTS], app[HANDOFF_SOURCE], app[FILE_SENDER] = documents, handoff_source, sender
+    app.add_routes(routes)
 
 
 @routes.post(paths.PEER_JOIN)
@@ -53,7 +73,7 @@ async def serve_reports(request: web.Request) -> web.StreamResponse:
     try:
         require_member(request)
         socket = web.WebSocketResponse(
-            heartbeat=HEARTBEAT_S, max_msg_size=MAX_REPORT, timeout=CLOSE_TIMEOUT_S, compress=False
+            heartbeat=HEARTBEAT_S, max_msg_size=peer_messages.MAX_REPORT, timeout=CLOSE_TIMEOUT_S, compress=False
         )
         if not socket.can_prepare(request):
             raise InvalidInput("peer.websocket")
@@ -73,7 +93,7 @@ async def _serve_stream(request: web.Request, socket: web.WebSocketResponse, str
         await race(_receive(request, socket, stream), _send(socket, stream))
     except AriaClusterError as error:
         log.info("report stream closed", reason=error.detail)
-        await socket.close(code=STREAM_REFUSED, message=error.code.encode())
+        await socket.close(code=peer_messages.STREAM_REFUSED, message=error.code.encode())
 
 
 async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: LeaderStream) -> None:
@@ -82,14 +102,89 @@ async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: 
             return
         if message.type is not WSMsgType.BINARY:
             raise InvalidInput("peer.text")
-        stream.receive(decode_report(message.data))
+        stream.receive(peer_messages.decode_report(message.data))
 
 
 async def _send(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
     while True:
         frame = await stream.next()
-        with suppress(OSError):  # `_receive` notices it after the last report
-            await socket.send_bytes(encode(frame))
+        with suppress(OSError):  # `_receive` ends the stream, once it has read the remaining reports
+            await socket.send_bytes(peer_messages.encode(frame))
+
+
+@routes.put(paths.PEER_DOCUMENT)
+async def accept_document(request: web.Request) -> web.Response:
+    require_member(request)
+    data = await read_body(request, MAX_DOCUMENT)
+    await request.app[DOCUMENTS].accept(request.match_info["digest"], data)
+    return json_response({"message": "stored"})
+
+
+@routes.get(paths.PEER_DOCUMENT)
+async def send_document(request: web.Request) -> web.Response:
+    require_member(request)
+    data = await request.app[DOCUMENTS].read(request.match_info["digest"])
+    return web.Response(body=data, content_type="application/octet-stream")
+
+
+@routes.get(paths.PEER_PARTIAL)
+async def describe_partial(request: web.Request) -> web.Response:
+    require_member(request)
+    partial = await request.app[HANDOFF_SOURCE].describe_partial(
+        request.match_info["id"], _parse_int(request, "attempt")
+    )
+    return web.Response(body=peer_messages.encode(partial), content_type="application/msgpack")
+
+
+@routes.get(paths.PEER_PARTIAL_DATA)
+async def read_partial(request: web.Request) -> web.StreamResponse:
+    require_member(request)
+    source = request.app[HANDOFF_SOURCE]
+    async with source.readers:
+        data = await source.read(
+            request.match_info["id"],
+            _parse_int(request, "attempt"),
+            request.query.get("path", ""),
+            _parse_int(request, "offset"),
+            _parse_int(request, "length"),
+        )
+        response = web.StreamResponse(
+            headers={paths.BLOCK_DIGEST: await asyncio.to_thread(peer_messages.block_digest, data)}
+        )
+        response.content_type = "application/octet-stream"
+        response.content_length = len(data)
+        await response.prepare(request)
+        try:
+            async with asyncio.timeout(SEND_TIMEOUT_S):
+                await response.write(data)
+                await response.write_eof()
+        except (TimeoutError, ConnectionError):
+            abort_connection(request)  # the rest of the block must not follow later
+    return response
+
+
+@routes.get(paths.PEER_FILE)
+async def read_file(request: web.Request) -> web.Response:
+    require_member(request)
+    data = await request.app[FILE_SENDER].read(_parse_range(request))
+    return web.Response(body=data, content_type="application/octet-stream")
+
+
+@routes.get(paths.PEER_FILE_DIGEST)
+async def file_digest(request: web.Request) -> web.Response:
+    require_member(request)
+    return json_response(await request.app[FILE_SENDER].digest(_parse_range(request)))
+
+
+def _parse_range(request: web.Request) -> FileRange:
+    return FileRange(request.match_info["id"], *(_parse_int(request, name) for name in ("index", "offset", "length")))
+
+
+def _parse_int(request: web.Request, name: str) -> int:
+    text = request.match_info.get(name) or request.query.get(name, "")
+    if not (text.isascii() and text.isdigit() and len(text) < 19):
+        raise InvalidInput("request.number", field=name)
+    return int(text)
 
 
 def is_from_member(request: web.Request) -> bool:
@@ -106,6 +201,6 @@ def require_member(request: web.Request) -> None:
     if membership is None:
         raise NotReady("cluster.not_joined")
     own_address = request.get_extra_info("sockname") or ("", 0)
-    expected = peer_token(bytes.fromhex(membership.key), f"{own_address[0]}:{own_address[1]}")
+    expected = peer_messages.peer_token(bytes.fromhex(membership.key), f"{own_address[0]}:{own_address[1]}")
     if not hmac.compare_digest(request.headers.get(paths.PEER_KEY, "").encode(errors="replace"), expected.encode()):
         raise Forbidden("peer.members_only")

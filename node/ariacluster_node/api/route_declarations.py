@@ -1,10 +1,11 @@
 """Declare routes together with their description for the OpenAPI document."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from ariacluster.domain.errors import (
     AriaClusterError,
@@ -112,8 +113,6 @@ CURSOR = Parameter("cursor", "Start of the page, from the `Link` header of the p
 TASK_ID = Parameter("id", "The task's id, or its first characters if no other task has them.", ID, "path")
 NODE_ID = Parameter("id", "The node's id or name.", ID, "path")
 PAGED = ("X-Total-Count", "Link")
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class Routes(web.RouteTableDef):

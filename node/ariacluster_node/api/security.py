@@ -1,6 +1,6 @@
 """Reject requests from public addresses, with an unknown `Host` (DNS rebinding), and from other websites (CSRF).
 
-See also `protocol.host_check`, and `http.parse_body`, which accepts only JSON.
+See also `protocol.host_check`, and `request_parsing.parse_body`, which accepts only JSON.
 """
 
 import structlog
@@ -13,7 +13,6 @@ from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
 
 log = structlog.get_logger()
-
 
 WEBSOCKET_HEADERS = ("Upgrade", "Connection", "Sec-WebSocket-Key", "Sec-WebSocket-Version")
 """aiohttp fails with an internal error if they are not ASCII."""
@@ -43,32 +42,39 @@ class RequestGuard:
 
     def check(self, request: web.Request) -> None:
         """Raise `Forbidden`, `NotFound` or, for a compressed body, `UnsupportedMediaType`."""
-        if request.remote and (reason := self._admission.refusal(request.remote)):
-            if self._admission.should_log():
-                log.warning("request refused", address=request.remote, path=request.path, reason=to_text(reason))
-            raise Forbidden(reason)
         is_rpc = request.path in (JSON_RPC, XML_RPC)
-        # A connection that the client has already closed has no address, and may have come to either port.
-        address = request.get_extra_info("sockname")
-        if self._rpc_port and not is_rpc and (not address or address[1] == self._rpc_port):
-            raise NotFound("request.path", path=request.path)
-        if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
-            raise Forbidden("security.outgoing", field=OUTGOING)
-        host = self._host(request)
-        if origins := request.headers.getall("Origin", []):
-            is_trusted = is_rpc and (self._has_rpc_secret or self._hosts.is_nearby(origins[0]))
-            if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
-                raise Forbidden("security.foreign_origin", field="Origin")
-        elif request.method not in SAFE_METHODS and request.headers.get("Sec-Fetch-Site", "none") not in (
-            "none",
-            "same-origin",
-        ):
-            raise Forbidden("security.foreign_origin", field="Sec-Fetch-Site")
+        self._check_network(request)
+        if not is_rpc:
+            self._check_port(request)
+        self._check_origin(request, is_rpc=is_rpc)
         for name in WEBSOCKET_HEADERS:
             if not request.headers.get(name, "").isascii():
                 raise InvalidInput("request.not_ascii", field=name)
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
             raise UnsupportedMediaType("request.compressed", field="Content-Encoding")
+
+    def _check_network(self, request: web.Request) -> None:
+        if request.remote and (reason := self._admission.refusal(request.remote)):
+            if self._admission.should_log():
+                log.warning("request refused", address=request.remote, path=request.path, reason=to_text(reason))
+            raise Forbidden(reason)
+
+    def _check_port(self, request: web.Request) -> None:
+        # A connection that the client has already closed has no address, and may have come to either port.
+        address = request.get_extra_info("sockname")
+        if self._rpc_port and (not address or address[1] == self._rpc_port):
+            raise NotFound("request.path", path=request.path)
+
+    def _check_origin(self, request: web.Request, *, is_rpc: bool) -> None:
+        if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
+            raise Forbidden("security.outgoing", field=OUTGOING)
+        host, fetch_site = self._host(request), request.headers.get("Sec-Fetch-Site", "none")
+        if origins := request.headers.getall("Origin", []):
+            is_trusted = is_rpc and (self._has_rpc_secret or self._hosts.is_nearby(origins[0]))
+            if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
+                raise Forbidden("security.foreign_origin", field="Origin")
+        elif request.method not in SAFE_METHODS and fetch_site not in ("none", "same-origin"):
+            raise Forbidden("security.foreign_origin", field="Sec-Fetch-Site")
 
     def _host(self, request: web.Request) -> str | None:
         """Return the checked `Host` header, or None if there is none; browsers always send one."""

@@ -7,8 +7,10 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import to_text
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.requests import SettingsPatch
-from ariacluster_node.api.http import json_response, parse_body, read_response, read_services, write_services
+from ariacluster_node.api.request_parsing import parse_body
+from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import Routes
+from ariacluster_node.api.services import read_services, write_services
 
 routes = Routes()
 

@@ -27,22 +27,17 @@ from ariacluster.protocol.requests import (
     TaskPatch,
 )
 from ariacluster_node.api import limits
-from ariacluster_node.api.http import (
-    MAX_BODY,
-    SERVICES,
+from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.request_parsing import (
+    MAX_BODY_BYTES,
     bool_param,
     check_query,
     int_param,
-    json_response,
-    paging_headers,
     parse_batch,
     parse_body,
-    read_response,
-    read_services,
     split_commas,
-    write_services,
 )
-from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.responses import json_response, paging_headers, read_response
 from ariacluster_node.api.route_declarations import (
     COMMA_LIST,
     CURSOR,
@@ -57,6 +52,7 @@ from ariacluster_node.api.route_declarations import (
     Routes,
     integer,
 )
+from ariacluster_node.api.services import SERVICES, read_services, write_services
 
 routes = Routes()
 
@@ -66,7 +62,7 @@ ANY_TASK_ACTION = paths.TASK_ACTION.replace("{action}", "{action:(?!(?:live|file
 
 MAX_KEY_CHARS = 255
 
-MAX_SUBMIT = MAX_TEXT + MAX_BODY
+MAX_SUBMIT_BYTES = MAX_TEXT + MAX_BODY_BYTES
 """Size limit of a body with one task: the largest torrent or Metalink and all other fields."""
 
 MAX_BATCH_BYTES = 32 * 1024 * 1024
@@ -108,9 +104,9 @@ async def status(request: web.Request) -> web.Response:
 )
 async def submit(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
-    create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT)
+    create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT_BYTES)
     task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=_is_from_owner(request))
-    task = services.tasks.show(task_id)
+    task = services.task_actions.show(task_id)
     return json_response(task, status=201, headers={"Location": paths.TASK.format(id=task.id)})
 
 
@@ -191,7 +187,7 @@ async def list_tasks(request: web.Request) -> web.Response:
     query = request.query
     check_query(request, *TaskFilter.__struct_fields__, "sort", "limit", "cursor", "offset", "fresh")
     services = await read_services(request)
-    filtered = services.task_query.parse_filter(
+    task_filter = services.task_query.parse_filter(
         TaskFilter(
             ids=split_commas(query.get("ids")),
             state=split_commas(query.get("state")),
@@ -204,7 +200,7 @@ async def list_tasks(request: web.Request) -> web.Response:
         )
     )
     page = await services.task_query.page(
-        filtered,
+        task_filter,
         sort=query.get("sort", SORT.schema["default"]),
         cursor=query.get("cursor"),
         offset=int_param(request, OFFSET),
@@ -216,7 +212,7 @@ async def list_tasks(request: web.Request) -> web.Response:
 @routes.operation("get", paths.TASK, "Get a task", resources.TaskResource, pattern=ANY_TASK)
 async def show(request: web.Request) -> web.Response:
     services = await read_services(request)
-    return read_response(services, services.tasks.show(request.match_info["id"]))
+    return read_response(services, services.task_actions.show(request.match_info["id"]))
 
 
 @routes.operation(
@@ -247,7 +243,7 @@ async def live(request: web.Request) -> web.Response:
 async def edit(request: web.Request) -> web.Response:
     patch = await parse_body(request, TaskPatch)
     services = await write_services(request)
-    return json_response(await services.tasks.edit(request.match_info["id"], patch))
+    return json_response(await services.task_actions.edit(request.match_info["id"], patch))
 
 
 @routes.operation(
@@ -262,7 +258,7 @@ async def edit(request: web.Request) -> web.Response:
 async def remove(request: web.Request) -> web.Response:
     data = bool_param(request, "data")
     services = await write_services(request)
-    return json_response({"message": await services.tasks.remove(request.match_info["id"], data=data)})
+    return json_response({"message": await services.task_actions.remove(request.match_info["id"], data=data)})
 
 
 # Must be declared before `run_action`: aiohttp uses the first route that matches.
@@ -279,8 +275,8 @@ async def move(request: web.Request) -> web.Response:
     body = await parse_body(request, MoveRequest)
     services = await write_services(request)
     await services.heartbeats.refresh()
-    task, target = services.tasks.find(request.match_info["id"]), services.node_actions.named(body.node)
-    return json_response(await services.tasks.move(task.id, target))
+    task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
+    return json_response(await services.task_actions.move(task.id, target))
 
 
 @routes.operation(
@@ -295,7 +291,7 @@ async def move(request: web.Request) -> web.Response:
 async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
     services = await write_services(request)
-    return json_response(await services.tasks.relink(request.match_info["id"], body))
+    return json_response(await services.task_actions.relink(request.match_info["id"], body))
 
 
 for action in paths.TASK_ACTIONS:
@@ -306,7 +302,7 @@ for action in paths.TASK_ACTIONS:
 @routes.post(ANY_TASK_ACTION)
 async def run_action(request: web.Request) -> web.Response:
     services = await write_services(request)
-    return json_response(await services.tasks.run_action(request.match_info["action"], request.match_info["id"]))
+    return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
 
 
 def _is_from_owner(request: web.Request) -> bool:

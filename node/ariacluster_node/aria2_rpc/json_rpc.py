@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster_node.api.http import MAX_VALUES, count_values
+from ariacluster_node.api.request_parsing import MAX_VALUES, count_values
 from ariacluster_node.aria2_rpc.methods import Call
 from ariacluster_node.aria2_rpc.parameters import RpcError
 from ariacluster_node.aria2_rpc.response import Response, Syntax

@@ -13,7 +13,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Document, Task
 from ariacluster.domain.torrent import Torrent
 from ariacluster.protocol.resources import LiveResource
-from ariacluster_node.api.http import Services
+from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.lists import TaskLists, is_active
 from ariacluster_node.aria2_rpc.status import LazyList, Struct, status_of
 from ariacluster_node.tasks.uploads import Documents

@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailabl
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
-from ariacluster_node.api.http import Services
+from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
 from ariacluster_node.aria2_rpc import status
 from ariacluster_node.aria2_rpc.global_options import GlobalOptions

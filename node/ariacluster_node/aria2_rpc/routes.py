@@ -11,8 +11,8 @@ from ariacluster.domain.task import MAX_TEXT
 from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import limits
-from ariacluster_node.api.http import read_body
 from ariacluster_node.api.limits import messages
+from ariacluster_node.api.request_parsing import read_body
 from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.aria2_rpc.methods import Aria2Methods, Caller
 from ariacluster_node.aria2_rpc.notifications import Notifier

@@ -9,7 +9,7 @@ from typing import Any
 from xml.parsers import expat
 
 from ariacluster.domain.xml_chunks import parse_in_chunks
-from ariacluster_node.api.http import has_too_many_values
+from ariacluster_node.api.request_parsing import MAX_VALUES, count_values
 from ariacluster_node.aria2_rpc.methods import Call
 from ariacluster_node.aria2_rpc.parameters import RpcError
 from ariacluster_node.aria2_rpc.response import Response, Syntax
@@ -55,7 +55,7 @@ async def answer(response: Response, call: Call) -> None:
 
 def parse_call(body: bytes) -> Call:
     """Parse a call. Raises `InvalidXml`."""
-    if has_too_many_values(body):
+    if count_values(body) > MAX_VALUES:
         raise InvalidXml
     unmarshaller = xmlrpc.client.Unmarshaller()
     unmarshaller.xml(None, None)  # type: ignore[arg-type]  # expat has decoded the text

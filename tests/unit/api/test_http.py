@@ -9,8 +9,9 @@ from aiohttp.test_utils import make_mocked_request
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
 from ariacluster.protocol.quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.api.http import error_response, json_response, parse_body
 from ariacluster_node.api.limits import BODIES
+from ariacluster_node.api.request_parsing import parse_body
+from ariacluster_node.api.responses import error_response, json_response
 
 
 async def read(body: bytes, content_type: str = "application/json", shape: type = TaskCreate) -> object:

@@ -12,7 +12,7 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import MAX_DOCUMENT, FailureKind
-from ariacluster_node.api.tasks import MAX_SUBMIT
+from ariacluster_node.api.tasks import MAX_SUBMIT_BYTES
 from ariacluster_node.state.commands import Assign, Fail, Pause, Register, Start, Submit
 from tests.support import serving
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
@@ -191,8 +191,8 @@ async def test_oversized_document_is_refused_by_every_upload_method(
 
 
 async def test_fields_beside_a_document_are_limited(ask: ApiClient) -> None:
-    status, _, sentence = await ask.refused("POST", "/tasks", {"torrent": "A" * MAX_SUBMIT})
-    assert (status, sentence) == (413, f"The request is larger than {MAX_SUBMIT:,} bytes.")
+    status, _, sentence = await ask.refused("POST", "/tasks", {"torrent": "A" * MAX_SUBMIT_BYTES})
+    assert (status, sentence) == (413, f"The request is larger than {MAX_SUBMIT_BYTES:,} bytes.")
 
 
 async def test_bulk_action_applies_to_all_matching_tasks(site: FakeSite, ask: ApiClient) -> None:

@@ -79,7 +79,7 @@ async def test_request_changes_all_tasks_only_a_few_times(site: FakeSite) -> Non
 
 
 async def test_responses_count_against_the_share_of_a_client(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_BODY_BYTES", 10_000)
+    monkeypatch.setattr(limits, "MAX_CLIENT_BODY_BYTES", 10_000)
     async with served(site) as rpc, rpc.session.ws_connect(f"{rpc.url}/jsonrpc") as socket:
         for count, kind in ((15, "result"), (15, "result"), (100, "error"), (15, "result")):
             await socket.send_json({"id": 1, "method": "aria2.tellWaiting", "params": [0, count]})

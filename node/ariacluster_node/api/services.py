@@ -1,0 +1,83 @@
+"""Give handlers the node's services, once its copy of the state is fresh enough for the read or write."""
+
+from dataclasses import dataclass, replace
+
+from aiohttp import web
+
+from ariacluster_node.api.request_parsing import bool_param
+from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
+from ariacluster_node.cluster.node_actions import NodeActions
+from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.cluster_settings import SettingsService
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.bulk_actions import BulkActions
+from ariacluster_node.tasks.live_details import LiveDetails
+from ariacluster_node.tasks.query import TaskQuery
+from ariacluster_node.tasks.submit import Submissions
+from ariacluster_node.worker.heartbeats import Heartbeats
+from ariacluster_node.worker.usage_meter import UsageMeter
+
+
+@dataclass(frozen=True)
+class Services:
+    """The services that handlers use."""
+
+    task_actions: TaskActions
+    node_actions: NodeActions
+    cluster_status: ClusterStatus
+    replica: Replica
+    local_node: LocalNode
+    cluster_merge: ClusterMerge
+    heartbeats: Heartbeats
+    settings: SettingsService
+    history: HistoryService
+    task_query: TaskQuery
+    submissions: Submissions
+    bulk_actions: BulkActions
+    live_details: LiveDetails
+    leadership: LeadershipTransfer
+    usage: UsageMeter
+    notifications: Notifications
+    peer_addresses: PeerAddresses
+    owner_token: str
+    """See `routes.OWNER_TOKEN`."""
+    possibly_stale: bool = False
+    """True if this node could not confirm in time that its copy has all committed writes."""
+
+
+SERVICES: web.AppKey[Services] = web.AppKey("services", Services)
+
+STALE_READ: web.RequestKey[bool] = web.RequestKey("stale_read", bool)
+"""True if the request is answered from a table that no leader has confirmed."""
+
+
+async def read_services(request: web.Request) -> Services:
+    """Return the services for a read, once this node's copy has all confirmed writes (ReadIndex).
+
+    If that takes too long, the response is marked as stale. `fresh=true` returns an error instead; `fresh=false` doesn't wait.
+    """
+    services = request.app[SERVICES]
+    fresh = bool_param(request, "fresh") if "fresh" in request.query else None
+    if fresh:
+        await services.replica.sync()
+    elif fresh is None and not await services.replica.try_sync():
+        services = replace(services, possibly_stale=True)
+    request[STALE_READ] = fresh is False or services.possibly_stale or services.replica.stale
+    await services.heartbeats.refresh()
+    return services
+
+
+async def write_services(request: web.Request) -> Services:
+    """Return the services for a write that depends on the current state, for example on a task just added at another node.
+
+    Raises the same errors as the write if this node's copy can't be brought up to date.
+    """
+    services = request.app[SERVICES]
+    await services.replica.sync_for_write()
+    return services
