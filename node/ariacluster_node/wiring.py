@@ -25,10 +25,10 @@ from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.aria2.origin_probe import OriginProbe
 from ariacluster_node.aria2_rpc import routes as aria2_rpc
-from ariacluster_node.aria2_rpc.lists import TaskLists
-from ariacluster_node.aria2_rpc.live_details import Details
 from ariacluster_node.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.aria2_rpc.notifications import Notifier
+from ariacluster_node.aria2_rpc.task_lists import TaskLists
+from ariacluster_node.aria2_rpc.tell_status import StatusReader
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
@@ -156,8 +156,8 @@ class Wiring:
         files_api.add_routes(app, self.task_files, self.share_links)
         peers.add_routes(app, self.documents, self.handoff_source, self.file_sender)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
-        details = Details(self.services, lists, self.documents)
-        methods = Aria2Methods(self.services, lists, details, secret=self.settings.rpc_secret)
+        status_reader = StatusReader(self.services, lists, self.documents)
+        methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
         aria2_rpc.add_routes(app, methods, Notifier(self.replica))
         return app
 

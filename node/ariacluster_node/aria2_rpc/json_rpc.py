@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from ariacluster_node.api.request_parsing import MAX_VALUES, count_values
+from ariacluster_node.aria2_rpc.bounded_response import Delimiters, Response, Syntax
+from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.aria2_rpc.methods import Call
-from ariacluster_node.aria2_rpc.parameters import RpcError
-from ariacluster_node.aria2_rpc.response import Response, Syntax
 
 PARSE_ERROR = RpcError("Parse error.", -32700)
 TOO_LARGE = RpcError("The request has too many values. Split it.", -32700)
@@ -19,9 +19,9 @@ INVALID_PARAMS = RpcError("Invalid params.", -32602)
 
 SYNTAX = Syntax(
     encode=msgspec.json.encode,
-    array=(b"[", b"]"),
-    struct=(b"{", b"}"),
-    member=(b'"%s":', b""),
+    array=Delimiters(b"[", b"]"),
+    struct=Delimiters(b"{", b"}"),
+    member=Delimiters(b'"%s":', b""),
     separator=b",",
     fault=lambda error: {"code": error.code, "message": error.message},
 )
@@ -38,9 +38,9 @@ async def answer(response: Response, text: bytes | str) -> int:
         if not isinstance(request, dict | list):
             is_number = isinstance(request, int | float) and not isinstance(request, bool)
             return _add_error(response, None, PARSE_ERROR if is_number else INVALID_REQUEST)
-        batch = [request] if isinstance(request, dict) else [one for one in request if isinstance(one, dict)]
+        batch = [request] if isinstance(request, dict) else [entry for entry in request if isinstance(entry, dict)]
         # The response repeats the ids, which can have any length.
-        response.reserve(len(batch), len(msgspec.json.encode([one.get("id") for one in batch])))
+        response.reserve(len(batch), len(msgspec.json.encode([entry.get("id") for entry in batch])))
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return _add_error(response, None, PARSE_ERROR)
     except RpcError as error:
@@ -48,9 +48,9 @@ async def answer(response: Response, text: bytes | str) -> int:
     if isinstance(request, dict):
         return await _answer_one(response, request)
     response.body += b"["
-    for place, one in enumerate(batch):
+    for place, entry in enumerate(batch):
         response.body += b"," if place else b""
-        await _answer_one(response, one)
+        await _answer_one(response, entry)
     response.body += b"]"
     return 200
 
@@ -63,7 +63,7 @@ async def _answer_one(response: Response, request: dict[str, Any]) -> int:
         return _add_error(response, request_id, INVALID_PARAMS)
     head = b'{"id":%s,"jsonrpc":"2.0","result":' % msgspec.json.encode(request_id)
     try:
-        await response.add_result(Call(method, parameters), (head, b"}"))
+        await response.add_result(Call(method, parameters), Delimiters(head, b"}"))
     except RpcError as error:
         return _add_error(response, request_id, error)
     return 200

@@ -17,29 +17,18 @@ from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
-from ariacluster_node.aria2_rpc import status
-from ariacluster_node.aria2_rpc.global_options import GlobalOptions
-from ariacluster_node.aria2_rpc.lists import MAX_STOPPED, TaskLists, is_active
-from ariacluster_node.aria2_rpc.live_details import Details
-from ariacluster_node.aria2_rpc.parameters import (
-    COUNT,
-    DOCUMENT,
-    FILE_NUMBER,
-    GID,
-    KEYS,
-    KEYWORD,
-    MORE_URIS,
-    NUMBER,
-    OPTIONS,
-    POSITION,
-    STRUCT,
-    URIS,
-    Parameter,
-    RpcError,
-    RpcUnavailable,
-    check_parameters,
-)
+from ariacluster_node.aria2_rpc.errors import RpcError, RpcUnavailable
 from ariacluster_node.aria2_rpc.secret import Secret
+from ariacluster_node.aria2_rpc.task_lists import MAX_STOPPED, TaskLists, is_active
+from ariacluster_node.aria2_rpc.tell_status import (
+    LazyList,
+    StatusReader,
+    Struct,
+    is_document_link,
+    peers_of,
+    servers_of,
+    uris_of,
+)
 from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
@@ -76,6 +65,44 @@ MAX_KEYS, MAX_KEY_CHARS = 100, 32
 """aria2 has fewer and shorter keys. Lists are cached by their keys."""
 
 
+class Parameter(NamedTuple):
+    """`minimum`: of a number; None if any is valid."""
+
+    type: type[Any]
+    required: bool = True
+    minimum: int | None = None
+
+
+GID = KEYWORD = DOCUMENT = Parameter(str)
+URIS, STRUCT, NUMBER = Parameter(list), Parameter(dict), Parameter(int)
+COUNT, FILE_NUMBER = Parameter(int, minimum=0), Parameter(int, minimum=1)
+KEYS = MORE_URIS = Parameter(list, required=False)
+OPTIONS, POSITION = Parameter(dict, required=False), Parameter(int, required=False)
+
+
+def check_parameters(given: Sequence[Any], expected: Sequence[Parameter]) -> list[Any]:
+    """Return the arguments of a method, None for missing optional ones. Like aria2, ignore surplus ones."""
+    arguments: list[Any] = []
+    for place, parameter in enumerate(expected):
+        if place >= len(given):
+            if parameter.required:
+                raise RpcError(f"The parameter at {place} is required but missing.")
+            arguments.append(None)
+            continue
+        value: Any = given[place]
+        if parameter.type is int and isinstance(value, float) and abs(value) < 2**63:
+            value = int(value)
+        if not isinstance(value, parameter.type) or isinstance(value, bool):
+            raise RpcError(f"The parameter at {place} has wrong type.")
+        if parameter.minimum is not None and int(value) < parameter.minimum:
+            raise RpcError(
+                f"The integer parameter at {place} has invalid value: "
+                f"the value must be greater than or equal to {parameter.minimum}."
+            )
+        arguments.append(value)
+    return arguments
+
+
 class Method(NamedTuple):
     """`sync`: the table must include all earlier writes."""
 
@@ -101,16 +128,16 @@ class Caller(NamedTuple):
 class Aria2Methods:
     """`secret`: sent by clients as `token:`; empty if anyone may call."""
 
-    def __init__(self, services: Services, lists: TaskLists, details: Details, *, secret: str = "") -> None:
+    def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, *, secret: str = "") -> None:
         self._services = services
         self._replica = services.replica
         self._lists = lists
-        self._details = details
-        self._global_options = GlobalOptions(services.replica)
+        self._status_reader = status_reader
+        self._global_options = aria2_options.GlobalOptions(services.replica)
         self._secret = Secret(secret)
         self.has_secret = bool(secret)
         self.turn = asyncio.Lock()
-        """Long responses continue one at a time, so that other work doesn't wait for a turn of each."""
+        """Lets one long response continue per iteration of the event loop. Otherwise, other work would wait for all of them."""
         self._synced_at = float("-inf")
         self.methods: dict[str, Method] = {
             "aria2.addUri": Method(self._add_uri, (URIS, OPTIONS, POSITION)),
@@ -175,13 +202,13 @@ class Aria2Methods:
             raise RpcError(error.detail) from None
 
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
-        """Run a method once the table has all writes that any node had confirmed at `received_at`. Only a read that succeeds
-        may do without them: clients forget an unknown GID, for example."""
+        """Run a method once the table has all writes that any node had confirmed at `received_at`. If that can't be confirmed
+        soon, a read returns a stale result, but never a stale error: clients forget a GID that is reported as unknown."""
         if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
             if is_write:
                 await self._replica.sync_for_write()
             elif not await self._replica.try_sync():
-                if self._replica.ready:  # the table of a starting node lacks tasks, and the answer can't say so
+                if self._replica.ready:  # a starting node lacks tasks, and aria2's RPC can't mark a result as stale
                     with suppress(RpcError):
                         return await method.run(*arguments)
                 await self._replica.sync()
@@ -209,7 +236,7 @@ class Aria2Methods:
     async def _add_metalink(self, document: str, options: Mapping[str, Any] | None, position: int | None) -> list[str]:
         return [await self._add(options, position, metalink=document)]
 
-    async def _add(self, options: Mapping[str, Any] | None, position: int | None, **what: Any) -> str:
+    async def _add(self, options: Mapping[str, Any] | None, position: int | None, **source: Any) -> str:
         if position is not None and position < 0:
             raise RpcError("Position must be greater than or equal to 0.")
         wanted = aria2_options.normalized(options or {}, aria2_options.DOWNLOAD)
@@ -218,13 +245,13 @@ class Aria2Methods:
             raise RpcError("No URI to download.")
         if task_id.lower() in self._replica.table.removed_ids:
             raise RpcError(f"GID {task_id} was used before. Choose another one.")
-        if repeats := await self._find_repeated(what.get("urls", []), wanted):
+        if repeats := await self._find_repeated(source.get("urls", []), wanted):
             request = self._services.submissions.request_of(repeats)
-            what["urls"], wanted = list(request.urls), aria2_options.restore_secrets(wanted, request)
-        is_document = "urls" not in what or any(map(task_validation.is_document, what["urls"]))
+            source["urls"], wanted = list(request.urls), aria2_options.restore_secrets(wanted, request)
+        is_document = "urls" not in source or any(map(task_validation.is_document, source["urls"]))
         fields = aria2_options.task_fields(self._global_options.stored | wanted, is_document=is_document)
         fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
-        create = TaskCreate(**what, **fields, paused=wanted.get("pause") == "true", force=True)
+        create = TaskCreate(**source, **fields, paused=wanted.get("pause") == "true", force=True)
         try:
             await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats)
         except InvalidInput as error:
@@ -279,8 +306,8 @@ class Aria2Methods:
 
     async def _change_all(self, command: Callable[[str], Command], states: Iterable[TaskState]) -> str:
         table = self._replica.table
-        tasks = [task_id for state in states for task_id in table.by_state[state].values()]
-        await self._replica.propose_many([command(task_id) for task_id in tasks], at_once=MAX_IN_FLIGHT)
+        task_ids = [task_id for state in states for task_id in table.by_state[state].values()]
+        await self._replica.propose_many([command(task_id) for task_id in task_ids], at_once=MAX_IN_FLIGHT)
         return "OK"
 
     async def _remove_result(self, gid: str) -> str:
@@ -312,7 +339,7 @@ class Aria2Methods:
         if file_number > 1:
             raise RpcError("fileIndex is out of range")
         old = list(self._services.submissions.request_of(task).urls)
-        kept, shown = list(old), [redact_url(one) for one in old]
+        kept, shown = list(old), [redact_url(url) for url in old]
         for url in remove:
             if url in kept or url in shown:
                 place = (kept if url in kept else shown).index(url)
@@ -330,54 +357,54 @@ class Aria2Methods:
 
     # -- reading -----------------------------------------------------------------------------------------------
 
-    async def _tell_status(self, gid: str, keys: list[Any] | None) -> status.Struct:
-        return await self._details.describe_one(self._find(gid), _names(keys))
+    async def _tell_status(self, gid: str, keys: list[Any] | None) -> Struct:
+        return await self._status_reader.describe_one(self._find(gid), _key_names(keys))
 
-    async def _tell_active(self, keys: list[Any] | None) -> status.LazyList:
-        active = await self._details.describe_active(_names(keys))
-        return status.LazyList(lambda: active)
+    async def _tell_active(self, keys: list[Any] | None) -> LazyList:
+        active = await self._status_reader.describe_active(_key_names(keys))
+        return LazyList(lambda: active)
 
-    async def _tell_waiting(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
-        return await self._details.describe(await self._lists.waiting(offset, count), _names(keys))
+    async def _tell_waiting(self, offset: int, count: int, keys: list[Any] | None) -> LazyList:
+        return await self._status_reader.describe(await self._lists.waiting(offset, count), _key_names(keys))
 
-    async def _tell_stopped(self, offset: int, count: int, keys: list[Any] | None) -> status.LazyList:
-        return await self._details.describe(await self._lists.stopped(offset, count), _names(keys))
+    async def _tell_stopped(self, offset: int, count: int, keys: list[Any] | None) -> LazyList:
+        return await self._status_reader.describe(await self._lists.stopped(offset, count), _key_names(keys))
 
-    async def _get_uris(self, gid: str) -> status.LazyList:
+    async def _get_uris(self, gid: str) -> LazyList:
         task = self._find(gid)
         if task.state in FINAL:
             raise RpcError(f"No URI data is available for GID#{task.id}")
-        return status.LazyList(lambda: status.uris_of(task))
+        return LazyList(lambda: uris_of(task))
 
-    async def _get_files(self, gid: str) -> status.LazyList:
+    async def _get_files(self, gid: str) -> LazyList:
         files = (await self._tell_status(gid, ["files"]))["files"]
-        return status.LazyList(lambda: files)
+        return LazyList(lambda: files)
 
-    async def _get_peers(self, gid: str) -> status.LazyList:
+    async def _get_peers(self, gid: str) -> LazyList:
         task = self._find(gid)
         if task.state in FINAL:
             raise RpcError(f"No peer data is available for GID#{task.id}")
-        live = await self._details.refresh(task)
-        return status.LazyList(lambda: status.peers_of(live) if live else [])
+        live = await self._status_reader.refresh(task)
+        return LazyList(lambda: peers_of(live) if live else [])
 
-    async def _get_servers(self, gid: str) -> status.LazyList:
+    async def _get_servers(self, gid: str) -> LazyList:
         task = self._find(gid)
         if not is_active(task):
             raise RpcError(f"No active download for GID#{task.id}")
-        live = await self._details.refresh(task)
-        return status.LazyList(lambda: status.servers_of(task, live) if live else [])
+        live = await self._status_reader.refresh(task)
+        return LazyList(lambda: servers_of(task, live) if live else [])
 
     async def _get_global_stat(self) -> dict[str, str]:
         await self._services.heartbeats.refresh()
         active, waiting, stopped = self._lists.counts()
-        down, up = self._lists.speeds()
+        download_speed, upload_speed = self._lists.speeds()
         return {
-            "downloadSpeed": str(down),
+            "downloadSpeed": str(download_speed),
             "numActive": str(active),
             "numStopped": str(min(stopped, MAX_STOPPED)),
             "numStoppedTotal": str(stopped),
             "numWaiting": str(waiting),
-            "uploadSpeed": str(up),
+            "uploadSpeed": str(upload_speed),
         }
 
     # -- options -----------------------------------------------------------------------------------------------
@@ -393,7 +420,7 @@ class Aria2Methods:
             raise RpcError(f"Cannot change option for GID#{task.id}")
         fields = aria2_options.task_fields(
             aria2_options.normalized(options, aria2_options.DOWNLOAD),
-            is_document=any(map(task_validation.is_document, task.spec.urls)),
+            is_document=is_document_link(task),
         )
         await self._services.submissions.edit(task.id, TaskPatch(**fields))
         return "OK"
@@ -416,7 +443,7 @@ class Aria2Methods:
         return {"sessionId": hashlib.sha1(cluster_id.encode(), usedforsecurity=False).hexdigest()}
 
     async def _accept(self) -> str:
-        """Every task is saved already, and a client does not stop the cluster."""
+        """Answer `saveSession` and `shutdown` without effect: every task is saved already, and no client stops the cluster."""
         return "OK"
 
     async def _list_methods(self) -> list[str]:
@@ -453,5 +480,5 @@ def _with_web_seeds(document: str, urls: list[str]) -> str:
         raise RpcError("Bencode decoding failed") from None
 
 
-def _names(keys: list[Any] | None) -> list[str]:
+def _key_names(keys: list[Any] | None) -> list[str]:
     return [key[:MAX_KEY_CHARS] for key in (keys or [])[:MAX_KEYS] if isinstance(key, str)]

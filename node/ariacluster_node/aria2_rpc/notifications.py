@@ -10,8 +10,9 @@ from collections.abc import Iterable, Iterator
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster_node.api.responses import abort_connection
 from ariacluster_node.aria2_rpc.json_rpc import notification
-from ariacluster_node.aria2_rpc.lists import is_active
+from ariacluster_node.aria2_rpc.task_lists import is_active
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -22,18 +23,18 @@ MAX_WAITING = 10_000
 STALL_TIMEOUT_S = 10.0
 """Time limit for sending one message, in seconds."""
 
-ENDS = {
+FINAL_EVENTS = {
     TaskState.COMPLETED: "aria2.onDownloadComplete",
     TaskState.FAILED: "aria2.onDownloadError",
     TaskState.CANCELED: "aria2.onDownloadStop",
 }
 
 
-def events_of(before: TaskState | None, ran: bool, after: Task | None) -> list[str]:
-    """Return the notifications of a change, in order. `ran`: the task was active for clients before. Like in aria2, there are
-    none when a waiting task is paused or removed, nor when another node continues a download."""
+def events_of(before: TaskState | None, was_active: bool, after: Task | None) -> list[str]:
+    """Return the notifications of a change, in order. Like in aria2, there are none when a waiting task is paused or
+    removed, nor when another node continues a download."""
     if after is None:
-        return ["aria2.onDownloadStop"] if ran else []
+        return ["aria2.onDownloadStop"] if was_active else []
     if after.state is before:
         return []
     if after.state in FINAL:
@@ -41,13 +42,13 @@ def events_of(before: TaskState | None, ran: bool, after: Task | None) -> list[s
         # Nodes don't report the start of a download that ends within milliseconds.
         start = (
             ["aria2.onDownloadStart"]
-            if before is TaskState.QUEUED and not ran and after.state is not TaskState.CANCELED
+            if before is TaskState.QUEUED and not was_active and after.state is not TaskState.CANCELED
             else []
         )
-        return [*start, *(["aria2.onBtDownloadComplete"] if bittorrent else []), ENDS[after.state]]
+        return [*start, *(["aria2.onBtDownloadComplete"] if bittorrent else []), FINAL_EVENTS[after.state]]
     if after.state is TaskState.PAUSED:
-        return ["aria2.onDownloadPause"] if ran else []
-    return ["aria2.onDownloadStart"] if is_active(after) and not ran else []
+        return ["aria2.onDownloadPause"] if was_active else []
+    return ["aria2.onDownloadStart"] if is_active(after) and not was_active else []
 
 
 def _is_bittorrent(task: Task) -> bool:
@@ -102,7 +103,7 @@ class Client:
         try:
             self._waiting.put_nowait(message)
         except asyncio.QueueFull:
-            self._abort()
+            abort_connection(self._request)
 
     async def send(self) -> None:
         """Send the messages until cancelled."""
@@ -112,27 +113,23 @@ class Client:
                 async with asyncio.timeout(STALL_TIMEOUT_S):
                     await self._socket.send_str(message)
         except (TimeoutError, ConnectionError):
-            self._abort()
-
-    def _abort(self) -> None:
-        if self._request.transport is not None:
-            self._request.transport.abort()
+            abort_connection(self._request)
 
 
 def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
     for before, after in changes:
         task = after or before
         if task is not None:
-            state, ran = (before.state, is_active(before)) if before else (None, False)
-            yield from ((method, task.id) for method in events_of(state, ran, after))
+            state, was_active = (before.state, is_active(before)) if before else (None, False)
+            yield from ((method, task.id) for method in events_of(state, was_active, after))
 
 
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
     """Yield the events between two versions of the table: a node that was offline gets the whole table at once. Uses only the
     indexes of `old`, because its tasks are being deleted."""
-    ran = set(old.by_state[TaskState.DOWNLOADING].values())
+    active_before = set(old.by_state[TaskState.DOWNLOADING].values())
     ended = {task_id for state in FINAL for task_id in old.by_state[state].values()}
     running = new.by_state[TaskState.DOWNLOADING].values()
-    ends = (task_id for state in FINAL for task_id in new.by_state[state].values() if task_id not in ended)
-    for task_id in dict.fromkeys((*ran, *running, *ends)):
-        yield from ((method, task_id) for method in events_of(None, task_id in ran, new.tasks.get(task_id)))
+    newly_ended = (task_id for state in FINAL for task_id in new.by_state[state].values() if task_id not in ended)
+    for task_id in dict.fromkeys((*active_before, *running, *newly_ended)):
+        yield from ((method, task_id) for method in events_of(None, task_id in active_before, new.tasks.get(task_id)))

@@ -1,16 +1,23 @@
-"""aria2's options: valid values, defaults, and the task fields that represent them."""
+"""aria2's options: valid values, defaults, and the task fields, settings and node limits that represent them."""
 
 import posixpath
 import re
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS, PROCESS_OPTIONS, OptionValue, number, size
 from ariacluster.domain.aria2_options import ALLOWED, SELECT_FILE, parse_ranges
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.member import Member, NodeLimits
+from ariacluster.domain.settings import settings_hash
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, shorten_trackers
-from ariacluster_node.aria2_rpc.parameters import RpcError
+from ariacluster.messages import to_text
+from ariacluster_node.aria2_rpc.errors import RpcError
+from ariacluster_node.state.commands import Command, SetNodeLimits, UpdateSettings
+from ariacluster_node.state.replica import CHANGE_ATTEMPTS, Replica
 from ariacluster_node.system.credentials import display_option
 
 ROOT = "/downloads"
@@ -72,6 +79,21 @@ DEFAULTS: dict[str, str] = {
 
 GLOBAL_DEFAULTS = DEFAULTS | PROCESS_OPTIONS
 
+MAX_STORED_CHARS = 8_192
+"""Limit of all stored options together, so that they fit into one log entry."""
+
+MAX_SLOTS, MAX_SPEED = 1_000, 2**50
+"""Highest limits of one node: downloads at a time, and bytes per second. aria2 accepts any number."""
+
+DOWNLOAD_LIMIT = "max-overall-download-limit"
+"""The cluster's `speed_share`, which the leader divides by demand."""
+
+NODE_LIMITS = {
+    "max-concurrent-downloads": "slots",
+    "max-overall-upload-limit": "upload_limit",
+}
+"""Options that are divided among the nodes, with their fields in `NodeLimits`."""
+
 
 def normalized(options: Mapping[str, Any], known: Mapping[str, OptionValue]) -> dict[str, str]:
     """Return the options with their values as aria2 shows them. Like aria2, ignore unknown options and values that are not
@@ -100,10 +122,10 @@ def task_fields(options: Mapping[str, str], *, is_document: bool) -> dict[str, A
     fields: dict[str, Any] = {}
     folder = relative_folder(options["dir"]) if "dir" in options else None
     if (out := options.get("out")) and not is_document:
-        below, _, name = _relative(out).rpartition("/")
+        subfolder, _, name = _relative(out).rpartition("/")
         fields["out"] = name or None
-        if below:
-            folder = f"{folder}/{below}" if folder else below
+        if subfolder:
+            folder = f"{folder}/{subfolder}" if folder else subfolder
     if folder is not None:
         fields["dir"] = folder
     if "header" in options:
@@ -175,3 +197,82 @@ def _relative(path: str) -> str:
     """Return the path without its drive, `~` and `..`, so that it stays inside its folder."""
     parts = posixpath.normpath("/" + path.replace("\\", "/")).split("/")
     return "/".join(part for part in parts if part and part != "~" and not re.fullmatch("[A-Za-z]:", part))
+
+
+class GlobalOptions:
+    """aria2's global options for the whole cluster: limits are the sum over all nodes."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+
+    @property
+    def stored(self) -> dict[str, str]:
+        """The options that clients have set for all new downloads."""
+        return self._replica.table.settings.rpc_options
+
+    def show(self) -> dict[str, str]:
+        """Return all options."""
+        settings, nodes = self._replica.table.settings, self._nodes()
+        if not nodes:  # this node has only just started
+            return GLOBAL_DEFAULTS | settings.rpc_options
+        downloads = [node.limits.download_limit for node in nodes]
+        uploads = [node.limits.upload_limit for node in nodes]
+        return (
+            GLOBAL_DEFAULTS
+            | settings.rpc_options
+            | {
+                "max-concurrent-downloads": str(sum(settings.slots_of(node) for node in nodes)),
+                DOWNLOAD_LIMIT: str(settings.speed_limit or (sum(downloads) if all(downloads) else 0)),
+                "max-overall-upload-limit": str(sum(uploads) if all(uploads) else 0),
+            }
+        )
+
+    async def change(self, options: Mapping[str, str]) -> None:
+        """Change normalized options. Passwords and headers are not stored: clients send them with each download."""
+        for _ in range(CHANGE_ATTEMPTS):
+            commands = self._commands(options)
+            if not commands or not any(await self._replica.propose(commands)):
+                return
+        raise RpcError(to_text("refused.settings_changed"))
+
+    def _commands(self, options: Mapping[str, str]) -> list[Command]:
+        """Return the commands that are still needed."""
+        commands: list[Command] = list(self._limit_nodes(options))
+        settings = self._replica.table.settings
+        known = {
+            name: value for name, value in options.items() if name in DEFAULTS and display_option(name, value) == value
+        }
+        if "dir" in known:
+            known["dir"] = absolute_folder(relative_folder(known["dir"]))
+        merged = {name: value for name, value in (settings.rpc_options | known).items() if value != DEFAULTS[name]}
+        if sum(map(len, merged.values())) > MAX_STORED_CHARS:
+            raise RpcError(f"The global options are too long (limit {MAX_STORED_CHARS:,} characters).")
+        speed_limit = min(int(options.get(DOWNLOAD_LIMIT, settings.speed_limit)), MAX_SPEED)
+        changed = msgspec.structs.replace(settings, rpc_options=merged, speed_limit=speed_limit)
+        if changed != settings:
+            commands.append(UpdateSettings(changed, settings_hash(settings)))
+        return commands
+
+    def _nodes(self) -> list[Member]:
+        return [member for member in self._replica.table.members.values() if not member.witness]
+
+    def _limit_nodes(self, options: Mapping[str, str]) -> list[SetNodeLimits]:
+        """Divide the limits evenly among the nodes."""
+        nodes = self._nodes()
+        limits: list[NodeLimits] = [node.limits for node in nodes]
+        for name, field in NODE_LIMITS.items():
+            if name in options and nodes:
+                total = int(options[name])
+                share, rest = divmod(total, len(nodes))
+                is_speed = field != "slots"
+                lowest = 1 if total and is_speed else 0  # a speed limit of 0 means no limit
+                highest = MAX_SPEED if is_speed else MAX_SLOTS
+                limits = [
+                    msgspec.structs.replace(limit, **{field: min(max(lowest, share + (index < rest)), highest)})
+                    for index, limit in enumerate(limits)
+                ]
+        return [
+            SetNodeLimits(node.id, new, node.limits)
+            for node, new in zip(nodes, limits, strict=True)
+            if new != node.limits
+        ]

@@ -11,15 +11,14 @@ from ariacluster.domain.task import MAX_TEXT
 from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import limits
-from ariacluster_node.api.limits import messages
-from ariacluster_node.api.request_parsing import read_body
+from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
+from ariacluster_node.aria2_rpc.bounded_response import Response, Syntax
 from ariacluster_node.aria2_rpc.methods import Aria2Methods, Caller
 from ariacluster_node.aria2_rpc.notifications import Notifier
-from ariacluster_node.aria2_rpc.response import Response, Syntax
 from ariacluster_node.system.concurrency import finish_in_thread
 
-MAX_REQUEST_BYTES = MAX_TEXT + 1024 * 1024
+MAX_REQUEST_BYTES = MAX_TEXT + MAX_BODY_BYTES
 """Size limit of a request: the largest document in base64, and its options."""
 
 LARGE_BYTES = 64 * 1024
@@ -63,7 +62,7 @@ async def get(request: web.Request) -> web.StreamResponse:
     if socket.can_prepare(request):
         return await _serve_socket(request, socket)
     has_secret = request.app[METHODS].has_secret
-    # Anybody can make a browser or a node send a GET. `RequestGuard` has checked the Origin, and each call needs the secret.
+    # Anybody can make a browser or a node send a GET, so it may change things only with the secret or a checked Origin.
     response = _new_response(request, json_rpc.SYNTAX, may_change=has_secret or "Origin" in request.headers)
     status = await json_rpc.answer(response, json_rpc.request_of(request.query))
     callback = request.query.get("jsoncallback", "")
@@ -118,13 +117,13 @@ async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> 
 
 async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
     with request.app[NOTIFIER].listening(request, socket):
-        async for message in messages(request, socket):
+        async for message in limits.messages(request, socket):
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 break
             response = _new_response(request, json_rpc.SYNTAX)
             await json_rpc.answer(response, message.data)
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
-            del message, response  # or an idle socket would keep its memory
+            del message, response  # otherwise an idle socket would keep them in memory
             limits.release_body(request)
-            await asyncio.sleep(0)  # messages that have arrived already are read without a pause
+            await asyncio.sleep(0)  # aiohttp returns buffered messages without letting other work run
     return socket

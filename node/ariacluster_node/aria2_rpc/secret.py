@@ -3,7 +3,7 @@
 import hmac
 from collections import OrderedDict, deque
 
-from ariacluster_node.aria2_rpc.parameters import RpcError
+from ariacluster_node.aria2_rpc.errors import RpcError
 
 MIN_CHARS = 16
 """A node warns about a shorter secret: it may be in a list of common passwords."""
@@ -18,7 +18,7 @@ MAX_ALL_WRONG = 100
 """Wrong secrets of all clients within `WINDOW_S`, because an attacker may have many addresses. Above it, only the clients that
 have sent the right secret before may try."""
 
-MAX_KNOWN = 1_000
+MAX_KNOWN_CLIENTS = 1_000
 """Number of such clients that are remembered."""
 
 
@@ -27,9 +27,9 @@ class Secret:
 
     def __init__(self, text: str) -> None:
         self._text = text.encode()
-        self._wrong: deque[tuple[float, str]] = deque()
+        self._failures: deque[tuple[float, str]] = deque()
         """Time and client of each wrong secret that still counts, the oldest first."""
-        self._known: OrderedDict[str, None] = OrderedDict()
+        self._known_clients: OrderedDict[str, None] = OrderedDict()
 
     def check(self, given: str, client: str, now: float) -> None:
         """Raise `RpcError` unless the client may call. `client`: see `quotas.client_of`. `now`: monotonic time in seconds."""
@@ -37,15 +37,15 @@ class Secret:
             return
         if not given:  # not a guess: a client that isn't set up yet must not lock out its machine
             raise RpcError("Unauthorized")
-        while self._wrong and now - self._wrong[0][0] >= WINDOW_S:
-            self._wrong.popleft()
-        own = sum(sender == client for _, sender in self._wrong)
-        if own >= MAX_WRONG or (len(self._wrong) >= MAX_ALL_WRONG and client not in self._known):
+        while self._failures and now - self._failures[0][0] >= WINDOW_S:
+            self._failures.popleft()
+        own_failures = sum(sender == client for _, sender in self._failures)
+        if own_failures >= MAX_WRONG or (len(self._failures) >= MAX_ALL_WRONG and client not in self._known_clients):
             raise RpcError("Too many wrong secrets. Try again in a minute.")
         if not hmac.compare_digest(given.encode(), self._text):
-            self._wrong.append((now, client))
+            self._failures.append((now, client))
             raise RpcError("Unauthorized")
-        self._known[client] = None
-        self._known.move_to_end(client)
-        if len(self._known) > MAX_KNOWN:
-            self._known.popitem(last=False)
+        self._known_clients[client] = None
+        self._known_clients.move_to_end(client)
+        if len(self._known_clients) > MAX_KNOWN_CLIENTS:
+            self._known_clients.popitem(last=False)

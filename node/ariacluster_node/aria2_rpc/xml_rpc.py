@@ -10,14 +10,14 @@ from xml.parsers import expat
 
 from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster_node.api.request_parsing import MAX_VALUES, count_values
+from ariacluster_node.aria2_rpc.bounded_response import Delimiters, Response, Syntax
+from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.aria2_rpc.methods import Call
-from ariacluster_node.aria2_rpc.parameters import RpcError
-from ariacluster_node.aria2_rpc.response import Response, Syntax
 
 MAX_DEPTH = 64
 """Limit of nested elements. A `system.multicall` with options needs about 20."""
 
-AROUND_RESULT = (
+AROUND_RESULT = Delimiters(
     b"<?xml version='1.0'?>\n<methodResponse>\n<params>\n<param>\n",
     b"</param>\n</params>\n</methodResponse>\n",
 )
@@ -31,9 +31,9 @@ def _encode(value: Any) -> bytes:
 
 SYNTAX = Syntax(
     encode=_encode,
-    array=(b"<value><array><data>", b"</data></array></value>"),
-    struct=(b"<value><struct>", b"</struct></value>"),
-    member=(b"<member><name>%s</name>", b"</member>"),
+    array=Delimiters(b"<value><array><data>", b"</data></array></value>"),
+    struct=Delimiters(b"<value><struct>", b"</struct></value>"),
+    member=Delimiters(b"<member><name>%s</name>", b"</member>"),
     separator=b"",
     fault=lambda error: {"faultCode": error.code, "faultString": error.message},
 )

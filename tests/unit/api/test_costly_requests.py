@@ -11,7 +11,7 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.metalink import V4, read_metalink
 from ariacluster.domain.task import Result
 from ariacluster.protocol.requests import BulkRequest, ImportRequest, TaskCreate, TaskFilter, TaskPatch
-from ariacluster_node.aria2_rpc import response, status, xml_rpc
+from ariacluster_node.aria2_rpc import bounded_response, tell_status, xml_rpc
 from tests.support.fake_site import FakeSite, SiteNode, site_with_tasks
 from tests.unit.aria2_rpc.test_methods import served
 
@@ -78,19 +78,19 @@ async def test_repeated_conditions_of_a_filter_count_once(node: SiteNode) -> Non
 
 
 async def test_calls_without_effect_have_a_time_limit(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(response, "MAX_WORK_S", 0.0)
+    monkeypatch.setattr(bounded_response, "MAX_WORK_S", 0.0)
     calls = [("pause", f"{1:016x}"), ("pause", f"{2:016x}"), ("pause", "abc"), ("tellStatus", "abc")]
     async with served(site) as rpc:
         _, answers = await rpc.post([{"id": 1, "method": f"aria2.{name}", "params": [gid]} for name, gid in calls])
         assert len(await rpc.call("tellWaiting", 0, 100)) == 100, "a call that has started is completed"
     errors = [answer.get("error", {}).get("message") for answer in answers]
-    assert errors == [None, None, "GID abc is not found", response.TOO_MANY_CALLS]
+    assert errors == [None, None, "GID abc is not found", bounded_response.TOO_MANY_CALLS]
 
 
 async def test_size_that_a_member_reports_makes_no_huge_bitfield(node: SiteNode) -> None:
     task = node.replica.table.tasks[f"{0:016x}"]
     with memory_below(10):
-        status.status_of(msgspec.structs.replace(task, result=Result(total_bytes=2**47, file_count=1)))
+        tell_status.status_of(msgspec.structs.replace(task, result=Result(total_bytes=2**47, file_count=1)))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])

@@ -7,8 +7,8 @@ import pytest
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import limits
-from ariacluster_node.aria2_rpc import response, secret
-from ariacluster_node.aria2_rpc.parameters import RpcError
+from ariacluster_node.aria2_rpc import bounded_response, secret
+from ariacluster_node.aria2_rpc.errors import RpcError
 from tests.support.fake_site import FakeSite, site_with_tasks
 from tests.unit.aria2_rpc.test_methods import served
 
@@ -62,11 +62,13 @@ async def site() -> FakeSite:
 
 
 async def test_single_call_stays_within_the_budget(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(response, "MAX_BYTES", 10_000)
+    monkeypatch.setattr(bounded_response, "MAX_BYTES", 10_000)
     async with served(site) as rpc:
         assert len(await rpc.call("tellWaiting", 0, 10)) == 10
-        assert await rpc.call("tellWaiting", 0, 100) == response.TOO_LARGE
-        assert await rpc.call("tellWaiting", 0, 100, ["unknown"]) == response.TOO_LARGE, "empty items take time, too"
+        assert await rpc.call("tellWaiting", 0, 100) == bounded_response.TOO_LARGE
+        assert await rpc.call("tellWaiting", 0, 100, ["unknown"]) == bounded_response.TOO_LARGE, (
+            "empty items take time, too"
+        )
         for request in ({"id": "x" * 20_000, "method": "aria2.getVersion"}, {"id": 1, "method": "x" * 20_000}):
             status, answer = await rpc.post(request)
             assert status == 400 and len(str(answer)) < 2_000

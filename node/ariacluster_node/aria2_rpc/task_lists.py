@@ -92,23 +92,25 @@ class TaskLists:
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""
-        progress = map(self.progress, self.active())
+        progresses = map(self.progress, self.active())
         reports = [view.report for view in self._node_status.views() if view.online and view.report]
-        return sum(one.speed for one in progress if one), sum(report.upload_speed for report in reports)
+        return sum(progress.speed for progress in progresses if progress), sum(
+            report.upload_speed for report in reports
+        )
 
     def aria2_version(self) -> str:
         """Return the lowest version of aria2 in the cluster; empty if no node has reported one."""
         versions = {
             view.report.aria2_version for view in self._node_status.views() if view.report and view.report.aria2_version
         }
-        return min(versions, key=_parts, default="")
+        return min(versions, key=_version_numbers, default="")
 
     def _tasks(self, keys: "list[Key]") -> list[Task]:
         table = self._replica.table
         return [table.tasks[table.order[seq]] for _, seq in keys]
 
 
-def _parts(version: str) -> list[int]:
+def _version_numbers(version: str) -> list[int]:
     return [int(part) for part in version.split(".") if part.isdigit()]
 
 

@@ -1,19 +1,31 @@
-"""Tasks as aria2's `tellStatus` describes downloads. Pure: what is not in the table comes as arguments."""
+"""Describe tasks as `tellStatus` does, with their files, URIs, servers and peers.
 
+`StatusReader` collects what the replicated state lacks: the contents of uploaded torrents, and the details from the aria2c
+that runs a download. The functions below it only convert.
+"""
+
+import asyncio
+import contextlib
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from itertools import islice
+from typing import Any, TypeVar
 
+from ariacluster.domain import task_validation
 from ariacluster.domain.aria2_options import selected_numbers
 from ariacluster.domain.duplicates import info_hash_of
+from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Progress
-from ariacluster.domain.task import FINAL, Task, TaskState, name_of
+from ariacluster.domain.task import FINAL, Document, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, split
 from ariacluster.messages import to_text
 from ariacluster.protocol.resources import LiveResource, LiveServer
-from ariacluster_node.aria2_rpc.lists import is_active
+from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.options import ROOT, absolute_folder
+from ariacluster_node.aria2_rpc.task_lists import TaskLists, is_active
 from ariacluster_node.system.credentials import redact_tracker, redact_url
+from ariacluster_node.tasks.uploads import Documents
 
 Struct = dict[str, Any]
 
@@ -24,7 +36,7 @@ METADATA_PIECE_LENGTH = 16 * 1024
 """Piece length of a magnet link's metadata (BEP 9)."""
 
 MAX_PIECES = 2**23
-"""Limit of a bitfield that is made from a number, which another node has reported."""
+"""Limit of the pieces in a generated bitfield, because their number comes from another node and may be huge."""
 
 STATUSES = {
     TaskState.PENDING: "waiting",
@@ -39,6 +51,37 @@ STATUSES = {
 REMOVED = 31
 """aria2's error code of a download that a user removed."""
 
+LIVE_TIMEOUT_S = 1.0
+"""Time limit for the node that runs a download, in seconds. After that, its last answer is used."""
+
+LIVE_MAX_AGE_S = 5.0
+"""Age in seconds from which details of active torrents are fetched again for a list."""
+
+MAX_REFRESHED_TORRENTS = 20
+"""Limit of torrents whose details are fetched for one list, so that a list with hundreds of them stays fast."""
+
+ACTIVE_MAX_AGE_S = 0.25
+"""Time in seconds for which a list of all active tasks is used again. Nodes report their progress once a second."""
+
+MAX_ACTIVE_LISTS = 20
+"""Limit of such lists: there is one for each set of keys that clients ask for."""
+
+LIVE_KEYS = frozenset(
+    {"bitfield", "files", "numPieces", "numSeeders", "pieceLength", "seeder", "uploadLength", "uploadSpeed"}
+)
+"""Keys whose values only the aria2c that runs a torrent knows."""
+
+URL_LIVE_KEYS = frozenset({"bitfield", "files"})
+"""The same for other downloads."""
+
+TORRENT_TIMEOUT_S = 1.0
+"""Time limit for torrents that this node has to fetch from another one, in seconds."""
+
+MAX_CACHED = 1_000
+"""Limit of cached answers, and of cached torrents."""
+
+T = TypeVar("T")
+
 
 class LazyList:
     """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response."""
@@ -48,6 +91,115 @@ class LazyList:
 
     def __iter__(self) -> Iterator[Struct]:
         return iter(self._items())
+
+
+class StatusReader:
+    def __init__(self, services: Services, lists: TaskLists, documents: Documents) -> None:
+        self._live_details = services.live_details
+        self._heartbeats = services.heartbeats
+        self._lists = lists
+        self._documents = documents
+        self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
+        """Recent descriptions of all active tasks by keys: many clients ask for the same every second."""
+        services.replica.watch(lambda _: self._active.clear())
+        self._live: OrderedDict[str, LiveResource] = OrderedDict()
+        self._asked_at: dict[str, float] = {}
+        self._torrents: OrderedDict[str, Torrent] = OrderedDict()
+
+    async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
+        """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
+        if any(map(is_active, tasks)):
+            await self._heartbeats.refresh()
+        torrents = await self._torrents_of(tasks)
+        wanted = frozenset(keys)
+
+        def describe(task: Task) -> Struct:
+            torrent = torrents.get(task.spec.document.digest) if task.spec.document else None
+            return status_of(task, self._lists.progress(task), torrent, self.latest(task), wanted)
+
+        return LazyList(lambda: map(describe, tasks))
+
+    async def describe_one(self, task: Task, keys: Sequence[str]) -> Struct:
+        """Describe a task with the latest details from its node."""
+        if not keys or not (LIVE_KEYS if is_document_link(task) else URL_LIVE_KEYS).isdisjoint(keys):
+            await self.refresh(task)
+        [found] = await self.describe([task], keys)
+        return found
+
+    async def describe_active(self, keys: Sequence[str]) -> list[Struct]:
+        """Describe all active tasks. The result is cached for `ACTIVE_MAX_AGE_S`, or until the table changes."""
+        now = asyncio.get_running_loop().time()
+        cached_at, cached = self._active.get(tuple(keys), (now - ACTIVE_MAX_AGE_S, []))
+        if now - cached_at < ACTIVE_MAX_AGE_S:
+            return cached
+        tasks = self._lists.active()
+        if not keys or not LIVE_KEYS.isdisjoint(keys):
+            await self._refresh_all(tasks)
+        found = list(await self.describe(tasks, keys))
+        if tasks == self._lists.active():
+            if len(self._active) >= MAX_ACTIVE_LISTS:
+                self._active.clear()
+            self._active[tuple(keys)] = now, found
+        return found
+
+    async def refresh(self, task: Task) -> LiveResource | None:
+        """Ask the node that runs the task, and return its answer or the last known one."""
+        if is_active(task):
+            with contextlib.suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(LIVE_TIMEOUT_S):
+                    answer = await self._live_details.fetch(task.id, relayed=False)
+                if answer.running:
+                    _remember(self._live, task.id, answer)
+        return self.latest(task)
+
+    async def _refresh_all(self, tasks: Iterable[Task]) -> None:
+        """Refresh the active torrents whose details are old: the table has neither their files nor their peers."""
+        now = asyncio.get_running_loop().time()
+        self._asked_at = {task_id: at for task_id, at in self._asked_at.items() if now - at < LIVE_MAX_AGE_S}
+        due = (task for task in tasks if is_active(task) and task.id not in self._asked_at and is_document_link(task))
+        chosen = list(islice(due, MAX_REFRESHED_TORRENTS))
+        self._asked_at |= {task.id: now for task in chosen}
+        await asyncio.gather(*map(self.refresh, chosen))
+
+    def latest(self, task: Task) -> LiveResource | None:
+        """Return the last answer about an unfinished task."""
+        return self._live.get(task.id) if task.result is None else None
+
+    async def _torrents_of(self, tasks: Iterable[Task]) -> dict[str, Torrent]:
+        """Return the uploaded torrents of these tasks by digest, as far as they can be read soon."""
+        documents = {
+            document.digest: document
+            for task in tasks
+            if (document := task.spec.document) is not None and document.kind == "torrent"
+        }
+        missing = [document for digest, document in documents.items() if digest not in self._torrents]
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + TORRENT_TIMEOUT_S
+        for document in missing:
+            if clock() < deadline:
+                await self._read_torrent(document, deadline)
+        return {digest: self._torrents[digest] for digest in documents if digest in self._torrents}
+
+    async def _read_torrent(self, document: Document, deadline: float) -> None:
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._documents.ensure_local(document.digest)
+            # Parsing has no deadline: it can't be stopped, and the client would get a wrong list of files.
+            torrent = await self._documents.read_torrent(document)
+        except (AriaClusterError, TimeoutError):
+            return
+        _remember(self._torrents, document.digest, torrent)
+
+
+def is_document_link(task: Task) -> bool:
+    return any(map(task_validation.is_document, task.spec.urls))
+
+
+def _remember(cache: OrderedDict[str, T], key: str, value: T) -> None:
+    cache[key] = value
+    cache.move_to_end(key)
+    if len(cache) > MAX_CACHED:
+        cache.popitem(last=False)
 
 
 def status_of(
@@ -98,7 +250,7 @@ def status_of(
         status["seeder"] = _flag(result is not None)
         if not wanted or "bittorrent" in wanted:
             status["bittorrent"] = _bittorrent(task, torrent)
-    if task.state in (TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED):
+    if task.state in FINAL:
         code, status["errorMessage"] = _error(task)
         status["errorCode"] = str(code)
     return {key: value for key, value in status.items() if key in wanted} if wanted else status
@@ -114,8 +266,7 @@ def _error(task: Task) -> tuple[int, str]:
 def _info_hash(task: Task) -> str:
     if task.spec.document is not None:
         return task.spec.document.info_hash
-    first = task.spec.urls[0] if task.spec.urls else ""
-    return info_hash_of(first) if first[:7].lower() == "magnet:" else ""
+    return info_hash_of(task.spec.urls[0]) if _is_magnet(task) else ""
 
 
 def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | None) -> int:
@@ -128,8 +279,8 @@ def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | 
 
 def _full_bitfield(pieces: int) -> str:
     """Return the bitfield of a complete download in hex: a bit per piece, the highest bit first, padded to bytes."""
-    whole, rest = divmod(min(pieces, MAX_PIECES), 8)
-    return "ff" * whole + (f"{0xFF00 >> rest & 0xFF:02x}" if rest else "")
+    full_bytes, rest = divmod(min(pieces, MAX_PIECES), 8)
+    return "ff" * full_bytes + (f"{0xFF00 >> rest & 0xFF:02x}" if rest else "")
 
 
 def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
@@ -163,9 +314,9 @@ def _files(
     folder = absolute_folder(task.spec.dir)
     if torrent is not None:
         wanted = selected_numbers(task.spec.options, len(torrent.files))
-        below = folder if torrent.single else f"{folder}/{torrent.name}"
+        top_folder = folder if torrent.single else f"{folder}/{torrent.name}"
         return (
-            _file(number, f"{below}/{file.path}", file.length, file.length if result else 0, [], number in wanted)
+            _file(number, f"{top_folder}/{file.path}", file.length, file.length if result else 0, [], number in wanted)
             for number, file in enumerate(torrent.files, 1)
             if not file.padding
         )

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster_node.aria2_rpc.methods import MULTICALL, READING, Aria2Methods, Call, Caller
-from ariacluster_node.aria2_rpc.parameters import URIS, RpcError, check_parameters
-from ariacluster_node.aria2_rpc.status import LazyList
+from ariacluster_node.aria2_rpc.errors import RpcError
+from ariacluster_node.aria2_rpc.methods import MULTICALL, READING, URIS, Aria2Methods, Call, Caller, check_parameters
+from ariacluster_node.aria2_rpc.tell_status import LazyList
 
 MAX_CALLS = 10_000
 """Calls of one request, over all its batches and multicalls: as many as a batch of the REST API has tasks."""
@@ -17,8 +17,8 @@ MAX_BYTES = 16 * 1024 * 1024
 """Size limit of a response."""
 
 MAX_WORK_S = 2.0
-"""Processor time for calls that change nothing, after which no further call starts. A short result may be costly, such as the
-error for a part of a GID."""
+"""Processor time for calls that change nothing, after which no further call starts. The size limit is not enough: looking up an
+abbreviated GID, for example, reads all tasks."""
 
 RESERVED_BYTES = 320
 """Part of the budget that is set aside for each call, so that there is room for its error."""
@@ -27,7 +27,7 @@ MIN_ITEM_BYTES = 128
 """An item of a list counts at least this much. It takes time to describe a task, even if the client asks for no key of it."""
 
 FREE_VALUES, VALUE_BYTES = 1_000, 64
-"""Each further value of a request counts as this much memory. A small request is always decoded: its error needs its id."""
+"""Each value beyond the free ones counts as this much memory. Small requests are always decoded, so that errors have an id."""
 
 TURN_S = 0.005
 """Time after which a response lets the event loop do other work."""
@@ -36,14 +36,19 @@ TOO_MANY_CALLS = "The request has too many calls. Split it."
 TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
 
 
+class Delimiters(NamedTuple):
+    start: bytes
+    end: bytes
+
+
 class Syntax(NamedTuple):
-    """The encoding of JSON-RPC or XML-RPC. The pairs are the text before and after the content; `member` has `%s` for the name.
-    `fault`: returns an error as an item of a multicall's result."""
+    """The encoding of JSON-RPC or XML-RPC. `member` has `%s` for the name. `fault`: returns an error as an item of a
+    multicall's result."""
 
     encode: Callable[[Any], bytes]
-    array: tuple[bytes, bytes]
-    struct: tuple[bytes, bytes]
-    member: tuple[bytes, bytes]
+    array: Delimiters
+    struct: Delimiters
+    member: Delimiters
     separator: bytes
     fault: Callable[[RpcError], dict[str, Any]]
 
@@ -86,18 +91,18 @@ class Response:
         self._reserved += calls * RESERVED_BYTES + extra_bytes
         self._check_budget()
 
-    async def add_result(self, call: Call, around: tuple[bytes, bytes]) -> None:
-        """Run a call and write its result between the two texts. Raises `RpcError`, and has then written nothing."""
+    async def add_result(self, call: Call, around: Delimiters) -> None:
+        """Run a call and write its result between the delimiters. Raises `RpcError`, and has then written nothing."""
         start = len(self.body)
         try:
             await self._pause()
             self._check_budget()
-            self.body += around[0]
+            self.body += around.start
             if call.name == MULTICALL:
                 await self._add_multicall(call)
             else:
                 await self._add_call(call)
-            self.body += around[1]
+            self.body += around.end
         except RpcError:
             del self.body[start:]
             raise
@@ -119,36 +124,36 @@ class Response:
         [calls] = check_parameters(call.parameters, (URIS,))
         self.reserve(len(calls))
         syntax = self._syntax
-        self.body += syntax.array[0]
+        self.body += syntax.array.start
         for place, inner in enumerate(calls):
             self.body += syntax.separator if place else b""
             try:
                 await self.add_result(_inner_call(inner), syntax.array)
             except RpcError as error:
                 self.body += syntax.encode(syntax.fault(error))
-        self.body += syntax.array[1]
+        self.body += syntax.array.end
 
     async def _add_value(self, value: Any) -> None:
         syntax = self._syntax
         if isinstance(value, LazyList):
-            self.body += syntax.array[0]
+            self.body += syntax.array.start
             for place, item in enumerate(value):
                 self.body += syntax.separator if place else b""
                 start = len(self.body)
                 await self._add_value(item)
                 self._reserved += max(0, MIN_ITEM_BYTES - (len(self.body) - start))
                 await self._pause()
-            self.body += syntax.array[1]
+            self.body += syntax.array.end
         elif isinstance(value, dict) and LazyList in map(type, value.values()):
-            self.body += syntax.struct[0]
+            self.body += syntax.struct.start
             for place, (name, member) in enumerate(value.items()):
-                self.body += (syntax.separator if place else b"") + syntax.member[0] % name.encode()
+                self.body += (syntax.separator if place else b"") + syntax.member.start % name.encode()
                 await self._add_value(member)
-                self.body += syntax.member[1]
-            self.body += syntax.struct[1]
+                self.body += syntax.member.end
+            self.body += syntax.struct.end
         else:
             self.body += syntax.encode(value)
-        # Methods that change something return a few bytes and no struct. Their client must learn that they succeeded.
+        # Check only after structs. Methods that change something return none, so their success never turns into an error.
         if isinstance(value, dict):
             self._check_budget()
 
