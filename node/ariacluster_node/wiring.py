@@ -43,9 +43,9 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterManager
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
-from ariacluster_node.events.hub import EventHub
 from ariacluster_node.events.notification_sender import NotificationSender
 from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
 from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
 from ariacluster_node.files.share_links import ShareLinks

@@ -15,7 +15,7 @@ from ariacluster_node.api.request_parsing import check_query, int_param, split_c
 from ariacluster_node.api.responses import abort_connection
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
 from ariacluster_node.api.services import read_services
-from ariacluster_node.events.hub import EventHub, Subscription
+from ariacluster_node.events.subscriptions import EventHub, Subscription
 
 routes = Routes()
 
@@ -46,7 +46,7 @@ HEADERS = {
 
 
 def add_routes(app: web.Application, hub: EventHub) -> None:
-    """Add the routes to `app`, backed by `hub`. All subscriptions end when the application shuts down."""
+    """Add the routes to `app`, backed by `subscriptions`. All subscriptions end when the application shuts down."""
 
     async def close(_: web.Application) -> None:
         hub.close()

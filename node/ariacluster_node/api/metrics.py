@@ -14,7 +14,7 @@ from ariacluster.protocol import routes as paths
 from ariacluster_node.api.request_parsing import check_query
 from ariacluster_node.api.route_declarations import Routes
 from ariacluster_node.api.services import SERVICES, Services
-from ariacluster_node.events.hub import EventHub
+from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.concurrency import until_next

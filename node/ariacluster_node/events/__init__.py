@@ -1,6 +1,6 @@
 """Tell others what happens: live events for clients, the history, and notifications to webhooks, ntfy and e-mail.
 
-Entry point: `hub.py` for subscribers, `notifications.py` for targets in the settings.
+Entry point: `subscriptions.py` for subscribers, `notifications.py` for targets in the settings.
 
 Invariants:
 - An event is encoded once for all subscribers, and a slow subscriber delays nobody else.

@@ -6,6 +6,7 @@ from itertools import islice
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.history import Entry, Kind
 from ariacluster.protocol.resources import HistoryEntry
+from ariacluster.protocol.routes import DEFAULT_LIMIT
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.serializers import history_entry
 from ariacluster_node.state.state_machine import ApplyResult
@@ -34,23 +35,23 @@ class HistoryService:
         node: str | None = None,
         kinds: Sequence[str] = (),
         before: int | None = None,
-        limit: int = 100,
+        limit: int = DEFAULT_LIMIT,
     ) -> list[HistoryEntry]:
         """Return entries, newest first, before number `before`. Filters: start of a task id, id or name of a node, kinds.
         Raises `InvalidInput` for an unknown kind."""
         wanted = frozenset(map(parse_kind, kinds))
         found: list[HistoryEntry] = []
-        row = self._replica.table.tasks.get(task or "")
+        exact_task = self._replica.table.tasks.get(task or "")
         for entry in self._before(before):
             if len(found) == limit:
                 break
-            shared = row is not None and entry.includes(row)
+            is_included = exact_task is not None and entry.includes(exact_task)
             if (
-                (task is None or shared or (entry.task and entry.task.startswith(task)))
+                (task is None or is_included or (entry.task and entry.task.startswith(task)))
                 and (node is None or node in (entry.node, entry.node_name))
                 and (not wanted or entry.kind in wanted)
             ):
-                found.append(history_entry(entry.about(row) if row and shared else entry))
+                found.append(history_entry(entry.about(exact_task) if exact_task and is_included else entry))
         return found
 
     def since(self, seq: int) -> list[Entry] | None:
@@ -75,16 +76,16 @@ class HistoryService:
             return
         seq = self._replica.table.history.seq
         if applied is not None:
-            changes: Sequence[Entry] = applied.events
+            entries: Sequence[Entry] = applied.events
         elif seq < self._last_seq:
-            changes = ()  # another cluster: followers must start again
+            entries = ()  # the node has moved to another cluster, whose old entries must not look new
         elif (missed := self.since(self._last_seq)) is not None:
-            changes = missed
+            entries = missed
         else:
-            changes = tuple(self._replica.table.history.entries)
+            entries = tuple(self._replica.table.history.entries)
         self._last_seq = seq
-        for watcher in list(self._watchers) if changes else ():
-            watcher(changes)
+        for watcher in list(self._watchers) if entries else ():
+            watcher(entries)
 
 
 def parse_kind(name: str, *, field: str = "kind") -> Kind:

@@ -129,11 +129,11 @@ class _LocalGuard:
             raise PermissionError
 
 
-async def _post(url: str, text: str, local: _LocalGuard) -> bool:
+async def _post(url: str, text: str, local_guard: _LocalGuard) -> bool:
     """Post the text to exactly this URL, in the format of Apprise's `json://`. Return whether it was accepted."""
 
     async def check(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-        local.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
+        local_guard.check_request(request.url.raw_host or "", is_proxied=request.proxy is not None)
         return await send(request)
 
     body = {"version": "1.0", "title": TITLE, "message": text, "attachments": [], "type": "info"}
@@ -155,18 +155,20 @@ async def _post(url: str, text: str, local: _LocalGuard) -> bool:
 
 
 class _AppriseGuard:
-    """Marks the requests of Apprise as `OUTGOING`, and keeps it from reading the bodies of responses, or more than `left` bytes
-    of the rest. It has no options for that."""
+    """Marks the requests of Apprise as `OUTGOING`, and keeps it from reading the bodies of responses, or more than
+    `bytes_left` of the rest. Apprise has no options for that, so its libraries are patched."""
 
-    def __init__(self, local: _LocalGuard) -> None:
+    def __init__(self, local_guard: _LocalGuard) -> None:
         from requests.adapters import HTTPAdapter
         from requests.utils import select_proxy
 
-        self.left = MAX_RESPONSE_BYTES
+        self.bytes_left = MAX_RESPONSE_BYTES
         build_response, read_into = HTTPAdapter.build_response, socket.SocketIO.readinto
 
         def mark(_adapter: HTTPAdapter, request: Any, *, proxies: Any, **_options: Any) -> None:
-            local.check_request(URL(request.url).raw_host or "", is_proxied=bool(select_proxy(request.url, proxies)))
+            local_guard.check_request(
+                URL(request.url).raw_host or "", is_proxied=bool(select_proxy(request.url, proxies))
+            )
             request.headers[OUTGOING] = "1"
 
         def without_body(adapter: HTTPAdapter, request: Any, raw: Any) -> Any:
@@ -176,10 +178,10 @@ class _AppriseGuard:
             return response
 
         def read_limited(file: socket.SocketIO, buffer: Any) -> int | None:
-            if self.left <= 0:
+            if self.bytes_left <= 0:
                 raise ConnectionAbortedError
             count = read_into(file, buffer)
-            self.left -= count or 0
+            self.bytes_left -= count or 0
             return count
 
         HTTPAdapter.add_headers = mark  # type: ignore[method-assign, assignment]
@@ -192,15 +194,15 @@ def _serve(*, allow_local: bool) -> None:
 
     def deliver(url: str, text: str) -> bool:
         if url.startswith(("http://", "https://")):
-            return asyncio.run(_post(url, text, local))
+            return asyncio.run(_post(url, text, local_guard))
         targets = apprise.Apprise()
         if not targets.add([url]):  # in a list, or Apprise would split it at commas
             raise ValueError
         return bool(targets.notify(text, title=TITLE, body_format=apprise.NotifyFormat.TEXT))
 
     def send(url: str, text: str) -> str:
-        local.reset()
-        guard.left = MAX_RESPONSE_BYTES
+        local_guard.reset()
+        apprise_guard.bytes_left = MAX_RESPONSE_BYTES
         try:
             if deliver(url, text):
                 return ""
@@ -208,10 +210,10 @@ def _serve(*, allow_local: bool) -> None:
             pass
         except ValueError:
             return "notify.incomplete"
-        return message("notify.local", flag=ALLOW_LOCAL) if local.has_refused else "notify.unreachable"
+        return message("notify.local", flag=ALLOW_LOCAL) if local_guard.has_refused else "notify.unreachable"
 
-    local = _LocalGuard(allow_local=allow_local)
-    guard = _AppriseGuard(local)
+    local_guard = _LocalGuard(allow_local=allow_local)
+    apprise_guard = _AppriseGuard(local_guard)
     logging.disable()  # Apprise logs parts of URLs
     apprise.Apprise("json://localhost")  # loads the plugins, which takes most of the time
     os.write(1, b'""\n')

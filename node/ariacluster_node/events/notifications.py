@@ -27,7 +27,8 @@ log = structlog.get_logger()
 
 SCHEMES = ("http", "https", "json", "jsons", "form", "forms", "ntfy", "ntfys", "gotify", "gotifys", "mailto", "mailtos")
 FILE_OPTIONS = ("template", "pgp")
-"""Anybody on the network can set targets. Other services of Apprise, and these options, use files and programs of the node."""
+"""Targets with other schemes or with these options are refused: they would let anybody on the network use files and programs
+of the node."""
 
 MAX_LINES = 20
 """Events that one message lists; it counts the others."""
@@ -55,20 +56,20 @@ def redact_target(target: str) -> str:
 class Notifications:
     """Runs on every node, and sends while the node is the leader."""
 
-    def __init__(self, replica: Replica, secrets: CredentialStore, sender: NotificationSender) -> None:
+    def __init__(self, replica: Replica, credentials: CredentialStore, sender: NotificationSender) -> None:
         self._replica = replica
-        self._secrets = secrets
+        self._credentials = credentials
         self._sender = sender
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
 
     async def run(self) -> None:
         """Run until cancelled."""
-        retry = PAUSE_S
+        retry_s = PAUSE_S
         while True:
-            await self._wake.wait(retry, at_least=PAUSE_S)
+            await self._wake.wait(retry_s, at_least=PAUSE_S)
             failed = self._replica.is_active_leader and not await self.send_pending()
-            retry = min(2 * retry, MAX_RETRY_S) if failed else PAUSE_S
+            retry_s = min(2 * retry_s, MAX_RETRY_S) if failed else PAUSE_S
 
     async def send_pending(self) -> bool:
         """Send each target the events that it is missing. Return whether all accepted them."""
@@ -117,7 +118,7 @@ class Notifications:
     async def _send(self, send: SendMessage, target: str, text: str) -> str:
         """Return why the target didn't get the text; empty if it did."""
         try:
-            url = self._secrets.decrypt_url(target)
+            url = self._credentials.decrypt_url(target)
             check_target(url)
             await send(url, text)
         except AriaClusterError as error:

@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.member import Member, Progress, StatusReport
-from ariacluster_node.events import hub as events_module
+from ariacluster_node.events import subscriptions
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support import serving
@@ -92,9 +92,9 @@ async def served(node: SiteNode) -> AsyncIterator[Events]:
 
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
-    monkeypatch.setattr(events_module, "PERIOD", 0.02)
-    monkeypatch.setattr(events_module, "MIN_PAUSE_S", 0.001)
-    monkeypatch.setattr(events_module, "CATCH_UP", 0.05)
+    monkeypatch.setattr(subscriptions, "PERIOD", 0.02)
+    monkeypatch.setattr(subscriptions, "MIN_PAUSE_S", 0.001)
+    monkeypatch.setattr(subscriptions, "CATCH_UP_S", 0.05)
     site = FakeSite()
     await site.up("mn")
     site.report_from("m", "n")
@@ -212,9 +212,7 @@ async def test_history_resumes_by_number_on_another_node(site: FakeSite, events:
 
 
 async def test_slow_reader_is_disconnected(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    from ariacluster_node.events import hub as room
-
-    monkeypatch.setattr(room, "MAX_WAITING", 3)
+    monkeypatch.setattr(subscriptions, "MAX_UNREAD_FRAMES", 3)
     hub = site.nodes["m"].event_hub
     async with hub.subscribe(["history"], since=None, watch=[], top=0) as reader:
         for number in range(5):
@@ -262,7 +260,7 @@ async def test_nothing_is_kept_without_subscribers(site: FakeSite, events: Event
     async with events.socket(f"watch={A}") as ear:
         await ear.next("tasks")
         assert hub.subscribers == 1
-    await until(lambda: hub.subscribers == 0 and not hub._rows and not hub._nodes)
+    await until(lambda: hub.subscribers == 0 and not hub._sent_tasks and not hub._nodes)
 
 
 async def test_unserializable_task_does_not_crash_the_node(

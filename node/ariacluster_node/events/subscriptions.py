@@ -1,4 +1,4 @@
-"""Publish events to subscribers."""
+"""The live event stream: find changes of tasks, nodes and the history, and queue them as frames for each subscriber."""
 
 import asyncio
 import contextlib
@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import chain, islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import structlog
@@ -28,20 +28,43 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.tasks.actions import TaskActions
 
-MAX_BUFFER = 1024 * 1024
+log = structlog.get_logger()
+
+MAX_UNREAD_BYTES = 1024 * 1024
 """Limit for unread frames of a subscriber in bytes: some minutes of events. A slower subscriber is disconnected."""
 
-NEW_TASKS_BYTES = MAX_BUFFER // 2
+NEW_TASKS_BYTES = MAX_UNREAD_BYTES // 2
 """A frame takes newly watched tasks until it has this size. The others follow when the subscriber has read it."""
 
-MAX_WAITING = 4_096
-"""Limit for the number of unread frames."""
+MAX_UNREAD_FRAMES = 4_096
 
 FRAMES_PER_BATCH = 256
 """Missed events encoded at a time: about 2 ms."""
 
+MAX_SUBSCRIPTIONS = 500
+"""Limit for subscribers of one node. Each can have a megabyte of unread frames."""
 
-class Encoded:
+MIN_PAUSE_S = 0.05
+"""Seconds to collect changes of watched tasks for one frame."""
+
+TASKS_PER_CHUNK = 100
+"""Tasks encoded before the event loop continues with other work: about 3 ms."""
+
+REASON_TICKS = 5
+"""Ticks between checks why tasks are waiting: the reason can change although the task doesn't."""
+
+VOLATILE_FIELDS = frozenset({"uptime", "last_seen"})
+"""Fields of a node that always change. They are sent with other changes, or alone every `PULSE_TICKS` ticks."""
+
+PULSE_TICKS = 10
+
+CATCH_UP_S = 2.0
+"""Seconds that a subscriber from another node waits until this node has the same events."""
+
+STOPPING = "The node is stopping. Subscribe on another one."
+
+
+class EncodedFrame:
     """An encoded frame, shared by all subscribers that get it. `seq`: number of the history entry, if it has one."""
 
     def __init__(self, kind: str, json: bytes, seq: int | None = None) -> None:
@@ -56,9 +79,9 @@ class Encoded:
         return b"%sevent: %s\ndata: %s\n\n" % (number, self.kind.encode(), self.json)
 
 
-def encode_frame(frame: Frame) -> Encoded:
+def encode_frame(frame: Frame) -> EncodedFrame:
     kind = str(type(frame).__struct_config__.tag)
-    return Encoded(kind, msgspec.json.encode(frame), frame.entry.seq if isinstance(frame, History) else None)
+    return EncodedFrame(kind, msgspec.json.encode(frame), frame.entry.seq if isinstance(frame, History) else None)
 
 
 class Subscription:
@@ -76,8 +99,8 @@ class Subscription:
         self.ended = False
         self.end_code = ""
         """Why it ended: the code of the last frame."""
-        self._replayed: Iterator[Encoded] = iter(())
-        self._frames: deque[Encoded] = deque()
+        self._replayed: Iterator[EncodedFrame] = iter(())
+        self._frames: deque[EncodedFrame] = deque()
         self._size = 0
         self._changed = asyncio.Event()
         self.follow(watch, top)
@@ -94,17 +117,17 @@ class Subscription:
         if top != self.top:
             self.top, self.knows_summary = top, False
 
-    def replay(self, frames: Iterator[Encoded]) -> None:
+    def replay(self, frames: Iterator[EncodedFrame]) -> None:
         """Send these frames first. They are encoded while the subscriber reads, and don't count as unread."""
         self._replayed = frames
 
-    def put(self, frame: Encoded) -> None:
+    def put(self, frame: EncodedFrame) -> None:
         """Add a frame. A subscriber that is too slow is disconnected instead."""
         if self.ended:
             return
         self._frames.append(frame)
         self._size += len(frame.json)
-        if self._size > MAX_BUFFER or len(self._frames) > MAX_WAITING:
+        if self._size > MAX_UNREAD_BYTES or len(self._frames) > MAX_UNREAD_FRAMES:
             self._frames.clear()
             self.end("slow_reader", "You read too slowly. Subscribe again.")
         self._changed.set()
@@ -116,7 +139,7 @@ class Subscription:
             self.ended, self.end_code = True, code
             self._changed.set()
 
-    async def next(self, at_most: float) -> list[Encoded]:
+    async def next(self, at_most: float) -> list[EncodedFrame]:
         """Return new frames in order. Wait for them at most `at_most` seconds; empty if there are none. Raises `EOFError`
         after the last frame."""
         if missed := list(islice(self._replayed, FRAMES_PER_BATCH)):
@@ -136,38 +159,17 @@ class Subscription:
         return waiting
 
 
-log = structlog.get_logger()
-
-MAX_SUBSCRIPTIONS = 500
-"""Limit for subscribers of one node. Each can have a megabyte of unread frames."""
-
-MIN_PAUSE_S = 0.05
-"""Seconds to collect changes of watched tasks for one frame."""
-
-ROWS_PER_CHUNK = 100
-"""Tasks encoded before the event loop continues with other work: about 3 ms."""
-
-REASONS_EVERY = 5
-"""Rounds between checks why tasks are waiting: the reason can change although the task doesn't."""
-
-ALWAYS_NEW = frozenset({"uptime", "last_seen"})
-"""Fields of a node that always change. They are sent with other changes, or alone every `PULSE_EVERY` rounds."""
-
-PULSE_EVERY = 10
-
-CATCH_UP = 2.0
-"""Seconds that a subscriber from another node waits until this node has the same events."""
-
-STOPPING = "The node is stopping. Subscribe on another one."
-
-
-class WatchedTask:
+class WatchedTask(NamedTuple):
     """A watched task as it was last sent."""
 
-    def __init__(self, task: Task, progress: Progress | None, resource: TaskResource) -> None:
-        self.task = task
-        self.progress = progress
-        self.resource = resource
+    task: Task
+    progress: Progress | None
+    resource: TaskResource
+
+
+class SentSummary(NamedTuple):
+    summary: Summary
+    frame: EncodedFrame
 
 
 class EventHub:
@@ -179,31 +181,31 @@ class EventHub:
         node_status: NodeStatusTable,
         local_node: LocalNode,
         cluster_status: ClusterStatus,
-        tasks: TaskActions,
-        history_service: HistoryService,
+        task_actions: TaskActions,
+        history: HistoryService,
     ) -> None:
         self._replica = replica
         self._node_status = node_status
         self._local_node = local_node
         self._cluster_status = cluster_status
-        self._tasks = tasks
-        self._history = history_service
-        self._readers: set[Subscription] = set()
-        self._rows: dict[str, WatchedTask] = {}
+        self._task_actions = task_actions
+        self._history = history
+        self._subscriptions: set[Subscription] = set()
+        self._sent_tasks: dict[str, WatchedTask] = {}
         self._missing: set[str] = set()  # watched tasks that don't exist
         self._nodes: dict[str, NodeResource] = {}
-        self._summaries: dict[int, tuple[Summary, Encoded]] = {}
+        self._summaries: dict[int, SentSummary] = {}
         self._stale: set[str] = set()  # watched tasks that may have changed
         self._tick = 0
         self._closed = False
-        self._newest = history_service.newest
+        self._newest = history.newest
         self._wake = WakeEvent()
         replica.watch(self._on_applied)
-        history_service.watch(self._on_history)
+        history.watch(self._on_history)
 
     @property
     def subscribers(self) -> int:
-        return len(self._readers)
+        return len(self._subscriptions)
 
     @contextlib.asynccontextmanager
     async def subscribe(
@@ -214,35 +216,35 @@ class EventHub:
         if not self._replica.ready or (since or 0) > self._history.newest:
             # This node is starting, another one was ahead of it, or the subscriber comes from another cluster.
             with contextlib.suppress(AriaClusterError):
-                await self._replica.sync(timeout=CATCH_UP)
+                await self._replica.sync(timeout=CATCH_UP_S)
         if not self._replica.ready and not self._history.newest:
             raise NotReady("cluster.not_current")
-        if len(self._readers) >= MAX_SUBSCRIPTIONS:
+        if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
             raise Overloaded("request.many_subscribers", n=MAX_SUBSCRIPTIONS)
-        reader = Subscription(topics, watch=watch, top=top)
+        subscription = Subscription(topics, watch=watch, top=top)
         missed = None if since is None else self._history.since(since)
         if since is not None and since > self._history.newest and self._replica.stale:
-            reader.last_event, missed = since, []  # this node has yet to catch up with the subscriber
+            subscription.last_event, missed = since, []  # this node has yet to catch up with the subscriber
         hello = Hello(
             node=NamedId(self._local_node.member.id, self._local_node.member.name),
             version=self._local_node.member.version,
             seq=self._history.newest,
             resumed=missed is not None,
         )
-        wanted = missed if missed and "history" in reader.topics else []
-        reader.replay(chain([encode_frame(hello)], map(_history_frame, wanted)))
+        wanted = missed if missed and "history" in subscription.topics else []
+        subscription.replay(chain([encode_frame(hello)], map(_history_frame, wanted)))
         if self._closed:
-            reader.end("not_ready", STOPPING)
-        self._readers.add(reader)
+            subscription.end("not_ready", STOPPING)
+        self._subscriptions.add(subscription)
         self._wake()
         try:
-            yield reader
+            yield subscription
         finally:
-            self._readers.discard(reader)
+            self._subscriptions.discard(subscription)
 
-    def follow(self, reader: Subscription, watch: Iterable[str], top: int) -> None:
+    def follow(self, subscription: Subscription, watch: Iterable[str], top: int) -> None:
         """Change what a subscriber watches."""
-        reader.follow(watch, top)
+        subscription.follow(watch, top)
         self._wake()
 
     def close(self) -> None:
@@ -255,20 +257,17 @@ class EventHub:
         due, failed = 0.0, False
         loop = asyncio.get_running_loop()
         while True:
-            if not self._readers:
-                self._rows.clear()
-                self._missing.clear()
-                self._stale.clear()
-                self._nodes, self._summaries = {}, {}
+            if not self._subscriptions:
+                self._forget_sent()
                 await self._wake.wait(3600)
                 continue
-            whole = loop.time() >= due
-            if whole:
+            is_tick = loop.time() >= due
+            if is_tick:
                 due = loop.time() + PERIOD
                 self._tick += 1
                 self._node_status.keep_watching()
             try:
-                await self._send_changes(whole)
+                await self._send_changes(is_tick)
                 failed = False
             except Exception:
                 if not failed:  # log it once, not every second
@@ -278,57 +277,62 @@ class EventHub:
 
     # -- find and send changes ------------------------------------------------------------------------------------
 
-    async def _send_changes(self, tick: bool) -> None:
-        """Send what has changed. `tick`: check everything, not only what new subscribers need."""
-        readers = list(self._readers)
-        if tick or any("nodes" in r.topics and not r.knows_nodes for r in readers):
-            self._send_nodes(readers)
-        if tick or any("summary" in r.topics and not r.knows_summary for r in readers):
-            self._send_summary(readers)
-        await self._send_tasks(tick)
+    def _forget_sent(self) -> None:
+        self._sent_tasks, self._nodes, self._summaries = {}, {}, {}
+        self._missing, self._stale = set(), set()
 
-    def _send_nodes(self, readers: Sequence[Subscription]) -> None:
-        listening = [reader for reader in readers if "nodes" in reader.topics]
-        if not listening:
+    async def _send_changes(self, is_tick: bool) -> None:
+        """Send what has changed. `is_tick`: once per `PERIOD`, check everything, not only what new subscribers need."""
+        if is_tick or any(not subscription.knows_nodes for subscription in self._subscribed_to("nodes")):
+            self._send_nodes()
+        if is_tick or any(not subscription.knows_summary for subscription in self._subscribed_to("summary")):
+            self._send_summary()
+        await self._send_tasks(is_tick)
+
+    def _send_nodes(self) -> None:
+        subscriptions = self._subscribed_to("nodes")
+        if not subscriptions:
             return
-        now = {node.id: node for node in self._cluster_status.nodes()}
-        pulse = self._tick % PULSE_EVERY == 0
-        updates = [change for node in now.values() if (change := _node_change(self._nodes.get(node.id), node, pulse))]
-        gone = [node for node in self._nodes if node not in now]
+        nodes = {node.id: node for node in self._cluster_status.nodes()}
+        pulse = self._tick % PULSE_TICKS == 0
+        updates = [change for node in nodes.values() if (change := _node_change(self._nodes.get(node.id), node, pulse))]
+        gone = [node for node in self._nodes if node not in nodes]
         changed = {change["id"] for change in updates}
-        # Remember only what was sent.
-        self._nodes = {i: node if i in changed else self._nodes[i] for i, node in now.items()}
+        # Later changes are relative to what subscribers have, so keep the old version of a node that was not sent.
+        self._nodes = {node.id: node if node.id in changed else self._nodes[node.id] for node in nodes.values()}
         delta = encode_frame(Nodes(nodes=updates, gone=gone)) if updates or gone else None
-        whole: Encoded | None = None
-        for reader in listening:
-            if not reader.knows_nodes:
-                reader.knows_nodes = True
-                whole = whole or encode_frame(
+        all_nodes: EncodedFrame | None = None
+        for subscription in subscriptions:
+            if not subscription.knows_nodes:
+                subscription.knows_nodes = True
+                all_nodes = all_nodes or encode_frame(
                     Nodes(nodes=[msgspec.structs.asdict(n) for n in self._nodes.values()], whole=True)
                 )
-                reader.put(whole)
+                subscription.put(all_nodes)
             elif delta:
-                reader.put(delta)
+                subscription.put(delta)
 
-    def _send_summary(self, readers: Sequence[Subscription]) -> None:
-        listening = [reader for reader in readers if "summary" in reader.topics]
-        if not listening:
+    def _send_summary(self) -> None:
+        subscriptions = self._subscribed_to("summary")
+        if not subscriptions:
             return
         status, stale = self._cluster_status.status(), self._replica.stale
-        most = max(reader.top for reader in listening)
-        fastest = list(self._tasks.resources(self._fastest(most))) if most else []
-        fresh: dict[int, tuple[Summary, Encoded]] = {}
-        for reader in listening:
-            known = self._summaries.get(reader.top)
-            if reader.top not in fresh:
-                summary = Summary(status=status, top=fastest[: reader.top], stale=stale)
-                fresh[reader.top] = known if known and known[0] == summary else (summary, encode_frame(summary))
-            if fresh[reader.top] is not known or not reader.knows_summary:
-                reader.knows_summary = True
-                reader.put(fresh[reader.top][1])
+        count = max(subscription.top for subscription in subscriptions)
+        fastest = list(self._task_actions.resources(self._fastest(count))) if count else []
+        fresh: dict[int, SentSummary] = {}
+        for subscription in subscriptions:
+            known = self._summaries.get(subscription.top)
+            if subscription.top not in fresh:
+                summary = Summary(status=status, top=fastest[: subscription.top], stale=stale)
+                fresh[subscription.top] = (
+                    known if known and known.summary == summary else SentSummary(summary, encode_frame(summary))
+                )
+            if fresh[subscription.top] is not known or not subscription.knows_summary:
+                subscription.knows_summary = True
+                subscription.put(fresh[subscription.top].frame)
         self._summaries = fresh
 
-    def _fastest(self, most: int) -> list[Task]:
+    def _fastest(self, count: int) -> list[Task]:
         """Return the fastest downloads of the cluster, the fastest first."""
         table = self._replica.table
         running = (
@@ -341,51 +345,50 @@ class EventHub:
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
         )
-        return [task for _, _, task in heapq.nlargest(most, running, key=lambda item: item[:2])]
+        return [task for _, _, task in heapq.nlargest(count, running, key=lambda item: item[:2])]
 
-    async def _send_tasks(self, tick: bool) -> None:
+    async def _send_tasks(self, is_tick: bool) -> None:
         """Send changed tasks. With many tasks, other work gets its turn in between."""
-        watched: set[str] = set().union(*(reader.watched for reader in self._readers if "tasks" in reader.topics))
-        for forgotten in self._rows.keys() - watched:
-            del self._rows[forgotten]
+        watched: set[str] = set().union(*(subscription.watched for subscription in self._subscribed_to("tasks")))
+        for forgotten in self._sent_tasks.keys() - watched:
+            del self._sent_tasks[forgotten]
         self._missing &= watched
         stale, self._stale = self._stale & watched, set()
-        candidates = watched if tick else stale | (watched - self._rows.keys() - self._missing)
+        candidates = watched if is_tick else stale | (watched - self._sent_tasks.keys() - self._missing)
         encoded_changes: dict[str, bytes] = {}
         removed: set[str] = set()
-        for part in _parts([i for i in candidates if self._is_new(i)]):
-            self._refresh_rows(part, encoded_changes, removed)
+        for chunk in _chunks([task_id for task_id in candidates if self._may_have_changed(task_id)]):
+            self._refresh_tasks(chunk, encoded_changes, removed)
             await asyncio.sleep(0)
-        frames: dict[tuple[frozenset[str], frozenset[str]], tuple[Encoded | None, set[str]]] = {}
-        for reader in list(self._readers):
-            if "tasks" not in reader.topics or not reader.watched:
+        frames: dict[tuple[frozenset[str], frozenset[str]], tuple[EncodedFrame | None, set[str]]] = {}
+        for subscription in self._subscribed_to("tasks"):
+            if not subscription.watched:
                 continue
             # Tasks that are watched since the start of this round follow in the next one.
-            fresh = frozenset(() if reader.is_behind else reader.new_tasks & watched)
-            key = (reader.watched - reader.new_tasks, fresh)
+            fresh = frozenset(() if subscription.is_behind else subscription.new_tasks & watched)
+            key = (subscription.watched - subscription.new_tasks, fresh)
             if key not in frames:
                 frames[key] = self._task_frame(*key, encoded_changes, removed)
             frame, sent = frames[key]
-            reader.new_tasks -= sent
+            subscription.new_tasks -= sent
             if frame:
-                reader.put(frame)
-            if sent and reader.new_tasks:
+                subscription.put(frame)
+            if sent and subscription.new_tasks:
                 self._wake()
 
-    def _is_new(self, task_id: str) -> bool:
-        """Return whether the task may have changed since it was last sent."""
-        task, row = self._replica.table.tasks.get(task_id), self._rows.get(task_id)
+    def _may_have_changed(self, task_id: str) -> bool:
+        task, sent = self._replica.table.tasks.get(task_id), self._sent_tasks.get(task_id)
         if task is None:
             return task_id not in self._missing
-        if row is None or task is not row.task:
+        if sent is None or task is not sent.task:
             return True
-        if self._node_status.progress(task.node, task_id) != row.progress:
+        if self._node_status.progress(task.node, task_id) != sent.progress:
             return True
-        # Their reasons also depend on other tasks and on the nodes.
+        # The reasons shown for these tasks also depend on other tasks and on the nodes.
         may_change = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.COMPLETED) or bool(task.source)
-        return may_change and self._tick % REASONS_EVERY == 0
+        return may_change and self._tick % REASON_TICKS == 0
 
-    def _refresh_rows(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:
+    def _refresh_tasks(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:
         tasks = []
         for task_id in ids:
             if (task := self._replica.table.tasks.get(task_id)) is not None:
@@ -393,33 +396,33 @@ class EventHub:
                 self._missing.discard(task_id)
             else:
                 self._missing.add(task_id)
-                self._rows.pop(task_id, None)
+                self._sent_tasks.pop(task_id, None)
                 gone.add(task_id)
-        for task, resource in zip(tasks, self._tasks.resources(tasks), strict=True):
-            before = self._rows.get(task.id)
-            self._rows[task.id] = WatchedTask(task, self._node_status.progress(task.node, task.id), resource)
+        for task, resource in zip(tasks, self._task_actions.resources(tasks), strict=True):
+            before = self._sent_tasks.get(task.id)
+            self._sent_tasks[task.id] = WatchedTask(task, self._node_status.progress(task.node, task.id), resource)
             if before is None:
                 updates[task.id] = msgspec.json.encode(resource)
-            elif change := changes(before.resource, resource):
+            elif change := _changed_fields(before.resource, resource):
                 updates[task.id] = msgspec.json.encode(change)
 
     def _task_frame(
         self, known: frozenset[str], fresh: frozenset[str], updates: dict[str, bytes], gone: set[str]
-    ) -> tuple[Encoded | None, set[str]]:
+    ) -> tuple[EncodedFrame | None, set[str]]:
         """Return a frame with the changes of `known` tasks and the `fresh` ones that fit, and the ids of the latter."""
-        rows = [data for i, data in updates.items() if i in known]
-        size, sent = sum(map(len, rows)), self._missing & fresh
-        left = [*(gone & known), *sent]
-        for task_id in fresh & self._rows.keys():
+        encoded_tasks = [data for task_id, data in updates.items() if task_id in known]
+        size, sent = sum(map(len, encoded_tasks)), self._missing & fresh
+        gone_ids = [*(gone & known), *sent]
+        for task_id in fresh & self._sent_tasks.keys():
             if size > NEW_TASKS_BYTES:
                 break
-            rows.append(msgspec.json.encode(self._rows[task_id].resource))
-            size += len(rows[-1])
+            encoded_tasks.append(msgspec.json.encode(self._sent_tasks[task_id].resource))
+            size += len(encoded_tasks[-1])
             sent.add(task_id)
-        if not rows and not left:
+        if not encoded_tasks and not gone_ids:
             return None, sent
-        body = b'{"type":"tasks","tasks":[%s],"gone":%s}' % (b",".join(rows), msgspec.json.encode(left))
-        return Encoded("tasks", body), sent
+        body = b'{"type":"tasks","tasks":[%s],"gone":%s}' % (b",".join(encoded_tasks), msgspec.json.encode(gone_ids))
+        return EncodedFrame("tasks", body), sent
 
     # -- callbacks ------------------------------------------------------------------------------------------------
 
@@ -427,14 +430,14 @@ class EventHub:
         if applied is None and self._history.newest < self._newest:
             self._newest = self._history.newest
             self._end_all("not_ready", "This node is in another cluster now. Subscribe again.")
-        if not self._readers:
+        if not self._subscriptions:
             return
         if applied is None:
-            self._stale |= self._rows.keys()
+            self._stale |= self._sent_tasks.keys()
             self._wake()
             return
-        rows = (change.after or change.before for change in applied.changes)
-        if touched := {row.id for row in rows if row and (row.id in self._rows or row.id in self._missing)}:
+        changed = (task.id for change in applied.changes if (task := change.after or change.before))
+        if touched := {task_id for task_id in changed if task_id in self._sent_tasks or task_id in self._missing}:
             self._stale |= touched
             self._wake()
 
@@ -442,21 +445,24 @@ class EventHub:
         if entries[0].seq > self._newest + 1:
             self._end_all("not_ready", "This node has missed some events. Subscribe again.")
         self._newest = self._history.newest
-        listening = [reader for reader in self._readers if "history" in reader.topics]
-        for entry in entries if listening else ():
+        subscriptions = self._subscribed_to("history")
+        for entry in entries if subscriptions else ():
             frame = _history_frame(entry)
-            for reader in listening:
-                if entry.seq > reader.last_event:
-                    reader.put(frame)
-                elif not self._replica.stale:  # now it can be checked whether its number is from this cluster
-                    reader.end("not_ready", "This node has reached its cluster. Subscribe again.")
+            for subscription in subscriptions:
+                if entry.seq > subscription.last_event:
+                    subscription.put(frame)
+                elif not self._replica.stale:  # only a new subscription checks that its number is from this cluster
+                    subscription.end("not_ready", "This node has reached its cluster. Subscribe again.")
+
+    def _subscribed_to(self, topic: str) -> list[Subscription]:
+        return [subscription for subscription in self._subscriptions if topic in subscription.topics]
 
     def _end_all(self, code: str, reason: str) -> None:
-        for reader in self._readers:
-            reader.end(code, reason)
+        for subscription in self._subscriptions:
+            subscription.end(code, reason)
 
 
-def changes(before: msgspec.Struct, after: msgspec.Struct) -> dict[str, Any]:
+def _changed_fields(before: msgspec.Struct, after: msgspec.Struct) -> dict[str, Any]:
     """Return the changed fields and the `id`; empty if nothing has changed."""
     new = {name: value for name in after.__struct_fields__ if (value := getattr(after, name)) != getattr(before, name)}
     return {"id": getattr(after, "id"), **new} if new else {}  # noqa: B009
@@ -465,14 +471,14 @@ def changes(before: msgspec.Struct, after: msgspec.Struct) -> dict[str, Any]:
 def _node_change(before: NodeResource | None, after: NodeResource, pulse: bool) -> dict[str, Any]:
     if before is None:
         return msgspec.structs.asdict(after)
-    change = changes(before, after)
-    return change if pulse or change.keys() - ALWAYS_NEW - {"id"} else {}
+    change = _changed_fields(before, after)
+    return change if pulse or change.keys() - VOLATILE_FIELDS - {"id"} else {}
 
 
-def _history_frame(entry: Entry) -> Encoded:
+def _history_frame(entry: Entry) -> EncodedFrame:
     return encode_frame(History(entry=history_entry(entry)))
 
 
-def _parts(ids: Sequence[str]) -> Iterator[Sequence[str]]:
-    for start in range(0, len(ids), ROWS_PER_CHUNK):
-        yield ids[start : start + ROWS_PER_CHUNK]
+def _chunks(ids: Sequence[str]) -> Iterator[Sequence[str]]:
+    for start in range(0, len(ids), TASKS_PER_CHUNK):
+        yield ids[start : start + TASKS_PER_CHUNK]
