@@ -17,8 +17,8 @@ class Shout(msgspec.Struct, frozen=True, tag="shout"):
     name: str
 
 
-def _shout(rows: ClusterState, command: Shout, _at: int) -> commands.Outcome:
-    rows.put_member(msgspec.structs.replace(rows.members[command.node], name=command.name))
+def _shout(state: ClusterState, command: Shout, _at: int) -> commands.Outcome:
+    state.put_member(msgspec.structs.replace(state.members[command.node], name=command.name))
     return None
 
 

@@ -435,28 +435,13 @@ class ReleaseVote(msgspec.Struct, frozen=True, tag="release_vote"):
     node: str
 
 
+AttemptCommand = HandoffDone | Start | Fail | Release | Withdraw | UseSpare | UseOrigin
+"""Commands about the running attempt of a task. They are refused once that attempt has ended."""
+
 TaskCommand = (
-    Submit
-    | SetFileInfo
-    | Assign
-    | Move
-    | HandoffDone
-    | Start
-    | Complete
-    | CompleteEarlier
-    | Fail
-    | Release
-    | Withdraw
-    | UseSpare
-    | Pause
-    | Resume
-    | Retry
-    | Relink
-    | Edit
-    | SetQueuePosition
-    | Cancel
-    | Remove
-)
+    Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
+    | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove
+)  # fmt: skip
 """Commands that change one task."""
 
 MemberCommand = (
@@ -468,19 +453,9 @@ MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | Import
 """Commands that merge clusters."""
 
 Command = (
-    TaskCommand
-    | MemberCommand
-    | MergeCommand
-    | FilesDeleted
-    | DropLocation
-    | UseOrigin
-    | RevokeLinks
-    | UpdateSettings
-    | RecordUsage
-    | RecordIncident
-    | MarkNotified
-    | RewindDeadlines
-)
+    TaskCommand | MemberCommand | MergeCommand | FilesDeleted | DropLocation | UseOrigin | RevokeLinks | UpdateSettings
+    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines
+)  # fmt: skip
 
 COMMAND_VERSION = 1
 """Newest command version that this program understands. Version 1 is everything up to the first release.

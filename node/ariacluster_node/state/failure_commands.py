@@ -79,10 +79,7 @@ def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failur
     return lost
 
 
-def fail(state: ClusterState, command: Fail, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
     verdict = command.verdict or _judge(state, task, command, at)
     delays = dict(zip(origins_of(task.spec), map(_limit_delay, verdict.origin_delays_ms), strict=False))
     if command.kind is FailureKind.THROTTLED:
@@ -92,10 +89,7 @@ def fail(state: ClusterState, command: Fail, at: int) -> Outcome:
     return _end_attempt(state, task, command, verdict, at)
 
 
-def release(state: ClusterState, command: Release, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def release(state: ClusterState, task: Task, command: Release, at: int) -> Outcome:
     if not command.only_if_idle:
         return _end_attempt(state, task, command, command.verdict or _judge(state, task, command, at), at)
     if task.state is TaskState.DOWNLOADING:

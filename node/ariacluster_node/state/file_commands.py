@@ -93,10 +93,7 @@ def _totals(task: Task) -> tuple[int, int] | None:
     return (task.result.total_bytes, task.result.file_count) if task.result else None
 
 
-def _drop_location(state: ClusterState, command: DropLocation, _at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _drop_location(state: ClusterState, task: Task, command: DropLocation, _at: int) -> Outcome:
     known = locations_of(task)
     if (location := next((place for place in known if place.key == command.key), None)) is None:
         return None
@@ -116,10 +113,7 @@ def _without(state: ClusterState, task: Task, location: Location, *, delete: boo
     return task
 
 
-def _remove(state: ClusterState, command: Remove, _at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _remove(state: ClusterState, task: Task, command: Remove, _at: int) -> Outcome:
     for copy in state.copies_of(task.id):
         state.drop(copy, delete_files_on=copy.node or "")
     deletions = {task.id: task.delete_on}
@@ -131,32 +125,25 @@ def _remove(state: ClusterState, command: Remove, _at: int) -> Outcome:
     return None
 
 
-def _files_deleted(state: ClusterState, command: FilesDeleted, _at: int) -> Outcome:
+def files_deleted(state: ClusterState, command: FilesDeleted, _at: int) -> Outcome:
     if (task := state.tasks.get(command.task)) is not None and task.delete_on:
         state.put(msgspec.structs.replace(task, delete_on=""))
     state.note_files_deleted(command.task)
     return None
 
 
-def _use_origin(state: ClusterState, command: UseOrigin, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def _use_origin(state: ClusterState, task: Task, command: UseOrigin, at: int) -> Outcome:
     return state.move(task, "release", at, reason=command.message, source="", **NO_DATA, size=0, validator="")
 
 
-def _revoke_links(state: ClusterState, command: RevokeLinks, _at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _revoke_links(state: ClusterState, task: Task, _command: RevokeLinks, _at: int) -> Outcome:
     state.put(msgspec.structs.replace(task, link_revision=task.link_revision + 1))
     return None
 
 
-HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Remove: _remove,
     DropLocation: _drop_location,
-    FilesDeleted: _files_deleted,
     UseOrigin: _use_origin,
     RevokeLinks: _revoke_links,
 }

@@ -8,13 +8,13 @@ the other commands of its proposal still apply. Nothing called by `apply` may de
 or a library; tests/properties compares the results.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ariacluster.domain.history import Entry
 from ariacluster.domain.task import LATEST_MS
 from ariacluster_node.state import cluster_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
-from ariacluster_node.state.commands import Command, Outcome, Proposal, Refusal
+from ariacluster_node.state.commands import AttemptCommand, Command, FilesDeleted, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.task_events import note_of
 
 MAX_REMEMBERED_PROPOSALS = 65_536
@@ -23,7 +23,10 @@ MAX_REMEMBERED_PROPOSALS = 65_536
 FAULT = Refusal("internal", "refused.bug")
 """The outcome of a command that raised an exception: the same on every node, whatever was raised."""
 
-HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS | cluster_commands.HANDLERS
+TASK_HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS
+"""Handlers of the commands that need an existing task."""
+
+HANDLERS = cluster_commands.HANDLERS | {Submit: task_commands.submit, FilesDeleted: file_commands.files_deleted}
 
 
 class ApplyResult(NamedTuple):
@@ -61,7 +64,7 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
     before = state.mark()
     state.latest_at = max(state.latest_at, at)
     try:
-        outcome = HANDLERS[type(command)](state, command, at)
+        outcome = _dispatch(state, command, at)
         if len(state.changes) > before.changes and (note := note_of(command, *state.changes[-1])):
             state.notes.append(note)
     except MemoryError:
@@ -71,6 +74,14 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
         faults.append(error)
         return FAULT
     return outcome
+
+
+def _dispatch(state: ClusterState, command: Any, at: int) -> Outcome:
+    if (handler := TASK_HANDLERS.get(type(command))) is None:
+        return HANDLERS[type(command)](state, command, at)
+    is_fenced = isinstance(command, AttemptCommand)
+    task = state.current(command.task, command.attempt) if is_fenced else state.find(command.task)
+    return task if isinstance(task, Refusal) else handler(state, task, command, at)
 
 
 def _append_history(state: ClusterState, at: int, requested_by: str, faults: list[Exception]) -> tuple[Entry, ...]:

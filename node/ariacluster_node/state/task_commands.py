@@ -1,6 +1,6 @@
-"""Handlers of the commands about tasks. Called only by `state_machine.apply`.
+"""Handlers of the commands about tasks. Called only by `state_machine.apply`, which finds the task.
 
-Each takes the state, the command and the proposer's time (ms), and returns None or the reason why nothing changed.
+Each takes the state, the task, the command and the proposer's time (ms), and returns None or a refusal.
 """
 
 from collections.abc import Callable
@@ -59,7 +59,7 @@ MAX_SPEC_BYTES = 256 * 1024 * 1024
 """Limit of the size of all requested tasks, for the same reason."""
 
 
-def _submit(state: ClusterState, command: Submit, at: int) -> Outcome:
+def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     known = state.tasks.get(command.task)
     if known is not None:
         is_repeated = known.spec == command.spec or known.request_hash == command.request_hash != 0
@@ -103,10 +103,7 @@ def _submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     return None
 
 
-def _set_file_info(state: ClusterState, command: SetFileInfo, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: int) -> Outcome:
     if command.links_hash and command.links_hash != hash_links(task.spec):
         return Refusal("conflict", message("refused.links_changed", id=command.task))
     size = command.size if command.size > 0 else task.size
@@ -118,20 +115,14 @@ def _set_file_info(state: ClusterState, command: SetFileInfo, at: int) -> Outcom
     return None
 
 
-def _assign(state: ClusterState, command: Assign, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
     if refusal := _refuse_assignment(state, command, task) or state.move(task, "assign", at, **_placed(task, command)):
         return refusal
     failure_commands.send_probe(state, task, command.node, at)
     return None
 
 
-def _move(state: ClusterState, command: Move, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
     if refusal := _refuse_assignment(state, command, task):
         return refusal
     if task.assigned_to == command.node:
@@ -168,19 +159,13 @@ def _placed(task: Task, command: Assign | Move) -> dict[str, Any]:
     }
 
 
-def _handoff_done(state: ClusterState, command: HandoffDone, _at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def _handoff_done(state: ClusterState, task: Task, _command: HandoffDone, _at: int) -> Outcome:
     if task.holder is not None:
         state.put(msgspec.structs.replace(task, data_node=task.node))
     return None
 
 
-def _start(state: ClusterState, command: Start, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
     size = command.size if command.size > 0 else task.size
     if task.state is not TaskState.DOWNLOADING:
         return state.move(task, "start", at, data_node=task.node, size=size)
@@ -190,10 +175,7 @@ def _start(state: ClusterState, command: Start, at: int) -> Outcome:
     return None
 
 
-def _complete(state: ClusterState, command: Complete, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Outcome:
     # An attempt that was released or paused may still complete the task.
     if task.attempt != command.attempt or task.node is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
@@ -214,10 +196,7 @@ def _complete(state: ClusterState, command: Complete, at: int) -> Outcome:
     ) or add_location(state, task.id)
 
 
-def _complete_earlier(state: ClusterState, command: CompleteEarlier, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
     if not 0 < command.attempt <= task.attempt or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if (member := state.members.get(command.node)) is None or not member.may_run(
@@ -230,20 +209,14 @@ def _complete_earlier(state: ClusterState, command: CompleteEarlier, at: int) ->
     ) or add_location(state, task.id)
 
 
-def _withdraw(state: ClusterState, command: Withdraw, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Outcome:
     due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
     return state.move(
         task, "release", at, reason=command.message, not_before=due, **(NO_DATA if command.discard else {})
     )
 
 
-def _use_spare(state: ClusterState, command: UseSpare, at: int) -> Outcome:
-    task = state.current(command.task, command.attempt)
-    if isinstance(task, Refusal):
-        return task
+def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> Outcome:
     if command.node not in task.spare_nodes:
         return state.stale_attempt(task, command.attempt)
     others = tuple(node for node in task.spare_nodes if node != command.node)
@@ -251,23 +224,16 @@ def _use_spare(state: ClusterState, command: UseSpare, at: int) -> Outcome:
     return state.move(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
 
 
-def _pause(state: ClusterState, command: Pause, at: int) -> Outcome:
-    task = state.find(command.task)
-    return task if isinstance(task, Refusal) else state.move(task, "pause", at, reason="", not_before=0)
+def _pause(state: ClusterState, task: Task, _command: Pause, at: int) -> Outcome:
+    return state.move(task, "pause", at, reason="", not_before=0)
 
 
-def _resume(state: ClusterState, command: Resume, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outcome:
     due = _not_before(task.spec.not_before, at)
     return state.move(task, "resume", at, not_before=due) or _forget_outages(state, task)
 
 
-def _retry(state: ClusterState, command: Retry, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _retry(state: ClusterState, task: Task, _command: Retry, at: int) -> Outcome:
     if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
         return state.move(without_files(state, task), "redownload", at, **_reset_attempts())
     return state.move(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
@@ -280,10 +246,7 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
     return None
 
 
-def _relink(state: ClusterState, command: Relink, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
     if task.spec.copy_of is not None:
         return Refusal("conflict", "file_error.copy_fixed")
     if command.expected_hash not in (0, spec_hash(task.spec)):
@@ -304,10 +267,7 @@ def _relink(state: ClusterState, command: Relink, at: int) -> Outcome:
     )
 
 
-def _edit(state: ClusterState, command: Edit, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
     only_delivery = msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies) == new
     if task.state in FINAL and not (task.state is TaskState.COMPLETED and only_delivery):
@@ -332,10 +292,7 @@ def _edit(state: ClusterState, command: Edit, at: int) -> Outcome:
     return None
 
 
-def _set_queue_position(state: ClusterState, command: SetQueuePosition, _at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:
     if task.state in FINAL:
         return Refusal("invalid_transition", message("refused.not_queued", id=command.task, state=task.state))
     position = max(-MAX_POSITION, min(command.position, MAX_POSITION))
@@ -359,10 +316,7 @@ def _reset_attempts() -> dict[str, Any]:
     return {"failures": (), "failed_attempts": 0, "reason": ""}
 
 
-def _cancel(state: ClusterState, command: Cancel, at: int) -> Outcome:
-    task = state.find(command.task)
-    if isinstance(task, Refusal):
-        return task
+def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
     return state.move(task, "cancel", at, reason="", not_before=0, **NO_DATA)
 
 
@@ -371,8 +325,7 @@ def _not_before(requested: int, at: int) -> int:
     return requested if requested > at else 0
 
 
-HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
-    Submit: _submit,
+HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     SetFileInfo: _set_file_info,
     Assign: _assign,
     Move: _move,

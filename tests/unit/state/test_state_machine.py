@@ -11,7 +11,6 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import MAX_FAILURES, FailureKind, Result, Task, TaskSpec, TaskState
 from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.messages import message, to_text
-from ariacluster_node.state import cluster_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -65,7 +64,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.merge import export_commands
 from ariacluster_node.state.snapshot import parts, restore, take
-from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS, ApplyResult, apply
+from ariacluster_node.state.state_machine import HANDLERS, MAX_REMEMBERED_PROPOSALS, TASK_HANDLERS, ApplyResult, apply
 from ariacluster_node.system.node_info import Membership
 
 SPEC = TaskSpec(urls=("http://one/f",))
@@ -379,11 +378,7 @@ EVERY = [
 
 
 def test_command_list_is_complete() -> None:
-    assert {type(command) for command in EVERY} == {
-        *task_commands.HANDLERS,
-        *file_commands.HANDLERS,
-        *cluster_commands.HANDLERS,
-    }
+    assert {type(command) for command in EVERY} == {*HANDLERS, *TASK_HANDLERS}
 
 
 @pytest.mark.parametrize("command", EVERY, ids=lambda command: type(command).__name__)

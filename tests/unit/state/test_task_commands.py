@@ -278,11 +278,11 @@ def test_state_limits_tasks_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     for task_id, limits in (("a", (2, 10_000)), ("b", (2, 10_000)), ("c", (9, spec_size(SPEC) * 2))):
         monkeypatch.setattr(task_commands, "MAX_TASKS", limits[0])
         monkeypatch.setattr(task_commands, "MAX_SPEC_BYTES", limits[1])
-        outcome = task_commands.HANDLERS[Submit](state, Submit(task_id, SPEC), 1)
+        outcome = task_commands.submit(state, Submit(task_id, SPEC), 1)
         assert (outcome is None) is (task_id != "c")
     assert isinstance(outcome, Refusal) and outcome.code == "too_many_tasks"
     larger = Edit("a", msgspec.structs.replace(SPEC, out="a long name"), spec_hash(SPEC))
-    assert isinstance(task_commands.HANDLERS[Edit](state, larger, 1), Refusal)
+    assert isinstance(task_commands.HANDLERS[Edit](state, state.tasks["a"], larger, 1), Refusal)
     assert state.spec_bytes == 2 * spec_size(SPEC)
     state.drop(state.tasks["a"])
     state.put(msgspec.structs.replace(state.tasks["b"], spec=TaskSpec(urls=("ftp://x/y",))))
