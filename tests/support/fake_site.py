@@ -42,15 +42,15 @@ ROOM = 10**12
 
 
 class RecordingDataFolder(DataFolder):
-    """Also list the memberships that were saved, in order."""
+    """Also list each membership as soon as its saving begins."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self.memberships: list[Membership] = []
 
     async def save_membership(self, membership: Membership) -> None:
-        await super().save_membership(membership)
         self.memberships.append(membership)
+        await super().save_membership(membership)
 
 
 class SiteNode(Wiring):

@@ -319,6 +319,7 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
         site.consensus.lead(node.me.id)
         await until(lambda: leader.replica.status is not None and leader.replica.status.leader == node.me.id)
         await turns()
+        await until(lambda: leader.local_node.membership == leader.data_folder.memberships[-1])
     both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
     api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
     assert leader.data_folder.memberships[-1] == msgspec.structs.replace(
@@ -403,8 +404,8 @@ async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> Non
         node.address = "10.0.0.7"
         await until(lambda: other.replica.table.members[node.me.id].raft_address == "10.0.0.7:8001")
         await until(lambda: lan.air.entries[node.me.id].address == "10.0.0.7")
+        await until(lambda: (node.local_node.membership or WELCOME).peers.get(node.me.id) == "10.0.0.7:8001")
     assert other.replica.table.members[node.me.id].api_address == "10.0.0.7:8000"
-    assert node.local_node.membership and node.local_node.membership.peers[node.me.id] == "10.0.0.7:8001"
 
 
 async def test_failed_address_change_is_retried(site: FakeSite) -> None:
