@@ -36,7 +36,7 @@ from .timeline import describe_command
 
 TICK_MS = 250
 NODE_TIMEOUT = 20.0
-OFFLINE_AFTER = 5.0
+OFFLINE_AFTER_S = 5.0
 MIN_FREE = 1_000_000_000
 
 
@@ -252,7 +252,7 @@ class Fleet:
         assert leader.leading_since is not None
         led = (self.now - leader.leading_since) / 1000
         silent = None if at is None else (self.now - at) / 1000
-        online = silent is not None and silent < OFFLINE_AFTER
+        online = silent is not None and silent < OFFLINE_AFTER_S
         return NodeView(
             member=member, report=report, silent_for=led if silent is None else min(silent, led), online=online
         )

@@ -308,7 +308,7 @@ async def test_slow_reader_still_reports_and_gets_fewer_overviews(
 
 async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], monkeypatch: pytest.MonkeyPatch) -> None:
     """As after a power failure: no reply, and the connection is not closed."""
-    monkeypatch.setattr(peer_client_module, "HEARTBEAT", 0.05)
+    monkeypatch.setattr(peer_client_module, "HEARTBEAT_S", 0.05)
     ends = asyncio.Event()
 
     async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

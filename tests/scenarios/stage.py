@@ -52,7 +52,7 @@ from tests.support.node_model import NodeModel, result_of
 from .format import Named, Words, answer, download, format_changes, format_state, holds, pairs, parse, size, step, time
 
 NODE_TIMEOUT = 20.0
-OFFLINE_AFTER = 5.0
+OFFLINE_AFTER_S = 5.0
 
 USER_ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Remove]] = {
     "pause": Pause,
@@ -197,7 +197,7 @@ class Stage:
     def _view(self, member: Member) -> NodeView:
         received = self._last_seen.get(member.id)
         silent = None if received is None else (self._now - received) / 1000
-        online = silent is not None and silent < OFFLINE_AFTER
+        online = silent is not None and silent < OFFLINE_AFTER_S
         report = self._reports.get(member.id) if received is not None else None
         vanished = not online and report is not None and not report.stopping
         return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)

@@ -118,8 +118,8 @@ class Bootstrap:
                     continue
                 case cluster_choice.Wait(target):
                     self._log_once("wait", f"{target} creates the cluster")
-                case cluster_choice.Join(nodes_):
-                    for node in nodes_:
+                case cluster_choice.Join(members):
+                    for node in members:
                         if membership := await self.request_join(node.api_address):
                             return membership
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -148,7 +148,7 @@ class Bootstrap:
                     "copied? Start this one with an empty data folder (--data)."
                 )
 
-    def _log_once(self, target: str, what: str) -> None:
-        if self._logged.get(target) != what:
-            self._logged[target] = what
-            log.info("join pending", api_address=target, reason=what)
+    def _log_once(self, target: str, reason: str) -> None:
+        if self._logged.get(target) != reason:
+            self._logged[target] = reason
+            log.info("join pending", api_address=target, reason=reason)

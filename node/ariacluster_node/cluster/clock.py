@@ -77,8 +77,9 @@ class ClusterClock:
             offset = self._clocks.get(leader or "", own)
         else:
             return
-        # A clock that is right is more exact than reports, which take a moment.
-        self._offset, self.is_agreed = own if abs(own - offset) <= MAX_SKEW_MS else offset, True
+        # Reports are delayed by the network, so this machine's clock is more exact if it is about right.
+        self._offset = own if abs(own - offset) <= MAX_SKEW_MS else offset
+        self.is_agreed = True
 
     def wrong_clocks(self, me: str) -> dict[str, int]:
         """Return by how many ms the clocks of nodes are ahead of the cluster's time, for those that are wrong."""

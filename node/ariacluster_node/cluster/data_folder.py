@@ -1,4 +1,4 @@
-"""The node's persistent state: its id, its cluster, and data to import after a merge. One node locks the data folder.
+"""The files in the node's data folder: its id, its cluster, permitted links, and the state to import after a merge.
 
 `membership.json` names the current cluster. Logs and pending imports of other clusters are leftovers and are removed.
 """
@@ -17,6 +17,14 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.node_info import Membership
 
+_PRIVATE_FILE = 0o600
+_PRIVATE_FOLDER = 0o700
+_FORMAT = 3
+"""Version of the data folder's format."""
+
+_LOG_FILES = "log-" + "[0-9]" * 12
+"""The segments of a log. A snapshot is no substitute for them, because it does not contain this node's vote."""
+
 
 class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
     """State that this node brings from the cluster `source` into the cluster `target` (ids), as chunks of a snapshot."""
@@ -33,12 +41,6 @@ class Permission(NamedTuple):
     servers: tuple[str, ...]
 
 
-_PRIVATE_FILE = 0o600
-_PRIVATE_FOLDER = 0o700
-_FORMAT = 3
-"""Version of the data folder's format."""
-
-
 class _Versioned(msgspec.Struct, frozen=True):
     v: int
 
@@ -53,7 +55,7 @@ class _SavedMembership(msgspec.Struct, frozen=True, kw_only=True):
     membership: Membership
 
 
-class _LogNote(msgspec.Struct, frozen=True, kw_only=True):
+class _LogMarker(msgspec.Struct, frozen=True, kw_only=True):
     v: int = _FORMAT
     cluster_id: str
 
@@ -68,14 +70,11 @@ class _SavedPermissions(msgspec.Struct, frozen=True, kw_only=True):
     tasks: dict[str, Permission]
 
 
-F = TypeVar("F", _Identity, _SavedMembership, _LogNote, _SavedPermissions)
-
-_LOG_FILES = "log-" + "[0-9]" * 12
-"""Log segments must exist; a snapshot does not contain this node's vote."""
+Saved = TypeVar("Saved", _Identity, _SavedMembership, _LogMarker, _SavedPermissions)
 
 
 class DataFolder:
-    """The data folder. `lock` comes first; every failure is a `StartFailed` that names the file and says what to do."""
+    """Call `lock` first: only one node may use the folder. Every failure is a `StartFailed` that says what to do."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
@@ -83,7 +82,7 @@ class DataFolder:
 
     async def lock(self) -> None:
         """Make the folder (0700 if it is new) and take it for this process until `unlock` or the process ends."""
-        await asyncio.to_thread(self._take)
+        await asyncio.to_thread(self._acquire_lock)
 
     async def unlock(self) -> None:
         """Let another node use the folder. Idempotent."""
@@ -96,9 +95,9 @@ class DataFolder:
         return await asyncio.to_thread(self._identity)
 
     async def membership(self) -> Membership | None:
-        """The cluster that was saved last; None on a fresh node."""
-        kept = await asyncio.to_thread(self._load, "membership.json", _SavedMembership)
-        return kept.membership if kept else None
+        """Return the cluster that was saved last; None on a fresh node."""
+        saved = await asyncio.to_thread(self._load, "membership.json", _SavedMembership)
+        return saved.membership if saved else None
 
     async def save_membership(self, membership: Membership) -> None:
         """Remember the cluster; on the disk when this returns."""
@@ -106,8 +105,8 @@ class DataFolder:
 
     async def permissions(self) -> dict[str, Permission]:
         """Return the permissions for the owner's links to this machine, by task id."""
-        kept = await asyncio.to_thread(self._load, "owner-links.json", _SavedPermissions)
-        return kept.tasks if kept else {}
+        saved = await asyncio.to_thread(self._load, "owner-links.json", _SavedPermissions)
+        return saved.tasks if saved else {}
 
     async def save_permissions(self, tasks: dict[str, Permission]) -> None:
         """Replace the permissions; on the disk when this returns."""
@@ -115,11 +114,11 @@ class DataFolder:
 
     async def record_log(self, cluster_id: str) -> None:
         """Durably record that this node has a log. Call this before it can become a voter."""
-        await asyncio.to_thread(self._note, cluster_id)
+        await asyncio.to_thread(self._record_log, cluster_id)
 
     async def check_log(self, membership: Membership | None) -> None:
         """Raise `StartFailed` if the log or its membership is missing. A node that lost its log could vote twice."""
-        await asyncio.to_thread(self._check, membership)
+        await asyncio.to_thread(self._check_log, membership)
 
     def log_folder(self, cluster_id: str) -> Path:
         """Return the folder of that cluster's log."""
@@ -135,69 +134,13 @@ class DataFolder:
 
     async def drop_pending_import(self) -> None:
         """Remove the pending import after it was committed. Idempotent."""
-        await asyncio.to_thread(self._drop_pending_import, "")
+        await asyncio.to_thread(self._drop_pending_import, None)
 
     async def tidy(self, cluster_id: str) -> None:
         """Remove the logs of the clusters that this node has left for `cluster_id`, and a pending import meant for another."""
         await asyncio.to_thread(self._tidy, cluster_id)
 
-    def _note(self, cluster_id: str) -> None:
-        if self._load("log.json", _LogNote) != (note := _LogNote(cluster_id=cluster_id)):
-            self._save("log.json", note)
-
-    def _check(self, membership: Membership | None) -> None:
-        if membership is None:
-            if left := next((self.path / "raft").glob(f"*/{_LOG_FILES}"), None):
-                raise StartFailed(
-                    f"{left.parent} holds the log of a cluster, but {self.path / 'membership.json'} is missing. Restore "
-                    "that file, or start with an empty data folder."
-                )
-            return
-        folder = self.log_folder(membership.cluster_id)
-        has_log = any(path.stat().st_size > 0 for path in folder.glob(_LOG_FILES))
-        note = self._load("log.json", _LogNote)
-        if note is not None and note.cluster_id == membership.cluster_id and not has_log:
-            raise StartFailed(
-                f"The log of this node in {folder} is gone, including its vote; it must not come back "
-                "under its old id. Restore the folder, or start with an empty data folder and remove the old node with "
-                "`ariacluster node rm`."
-            )
-
-    def _save_pending_import(self, pending_import: PendingImport) -> None:
-        path = self._pending_import_path(pending_import.target)
-        try:
-            write_durably(path, msgspec.msgpack.encode(_SavedImport(pending_import=pending_import)), mode=_PRIVATE_FILE)
-        except OSError as error:
-            raise StartFailed(f"{path} cannot be written: {error.strerror or error}. Make room.") from error
-
-    def _load_pending_import(self, target: str) -> PendingImport | None:
-        path = self._pending_import_path(target)
-        try:
-            kept = msgspec.msgpack.decode(path.read_bytes(), type=_SavedImport).pending_import
-        except FileNotFoundError:
-            return None
-        except OSError as error:
-            raise StartFailed(f"{path} cannot be read: {error.strerror or error}.") from error
-        except ValueError as error:
-            raise _damaged(path, "not what this program writes") from error
-        return kept if kept.target == target else None
-
-    def _tidy(self, cluster_id: str) -> None:
-        for folder in (self.path / "raft").glob("*"):
-            if folder.name != cluster_id:
-                shutil.rmtree(folder, ignore_errors=True)
-        self._drop_pending_import(cluster_id)
-
-    def _pending_import_path(self, target: str) -> Path:
-        """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""
-        return self.path / f"pending-import-{target}"
-
-    def _drop_pending_import(self, except_target: str) -> None:
-        for path in self.path.glob("pending-import-*"):
-            if path != self._pending_import_path(except_target):
-                path.unlink(missing_ok=True)
-
-    def _take(self) -> None:
+    def _acquire_lock(self) -> None:
         if self._lock is not None:
             return
         path = self.path / "node.lock"
@@ -237,7 +180,63 @@ class DataFolder:
             raise _damaged(self.path / "identity.json", "no node id of 16 hex digits")
         return known.node_id
 
-    def _load(self, name: str, type: type[F]) -> F | None:
+    def _record_log(self, cluster_id: str) -> None:
+        if self._load("log.json", _LogMarker) != (marker := _LogMarker(cluster_id=cluster_id)):
+            self._save("log.json", marker)
+
+    def _check_log(self, membership: Membership | None) -> None:
+        if membership is None:
+            if segment := next((self.path / "raft").glob(f"*/{_LOG_FILES}"), None):
+                raise StartFailed(
+                    f"{segment.parent} holds the log of a cluster, but {self.path / 'membership.json'} is missing. Restore "
+                    "that file, or start with an empty data folder."
+                )
+            return
+        folder = self.log_folder(membership.cluster_id)
+        has_log = any(path.stat().st_size > 0 for path in folder.glob(_LOG_FILES))
+        marker = self._load("log.json", _LogMarker)
+        if marker is not None and marker.cluster_id == membership.cluster_id and not has_log:
+            raise StartFailed(
+                f"The log of this node in {folder} is gone, including its vote; it must not come back "
+                "under its old id. Restore the folder, or start with an empty data folder and remove the old node with "
+                "`ariacluster node rm`."
+            )
+
+    def _save_pending_import(self, pending_import: PendingImport) -> None:
+        path = self._pending_import_path(pending_import.target)
+        try:
+            write_durably(path, msgspec.msgpack.encode(_SavedImport(pending_import=pending_import)), mode=_PRIVATE_FILE)
+        except OSError as error:
+            raise StartFailed(f"{path} cannot be written: {error.strerror or error}. Make room.") from error
+
+    def _load_pending_import(self, target: str) -> PendingImport | None:
+        path = self._pending_import_path(target)
+        try:
+            saved = msgspec.msgpack.decode(path.read_bytes(), type=_SavedImport).pending_import
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise StartFailed(f"{path} cannot be read: {error.strerror or error}.") from error
+        except ValueError as error:
+            raise _damaged(path, "not what this program writes") from error
+        return saved if saved.target == target else None
+
+    def _tidy(self, cluster_id: str) -> None:
+        for folder in (self.path / "raft").glob("*"):
+            if folder.name != cluster_id:
+                shutil.rmtree(folder, ignore_errors=True)
+        self._drop_pending_import(cluster_id)
+
+    def _pending_import_path(self, target: str) -> Path:
+        """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""
+        return self.path / f"pending-import-{target}"
+
+    def _drop_pending_import(self, keep: str | None) -> None:
+        for path in self.path.glob("pending-import-*"):
+            if keep is None or path != self._pending_import_path(keep):
+                path.unlink(missing_ok=True)
+
+    def _load(self, name: str, type: type[Saved]) -> Saved | None:
         path = self.path / name
         try:
             data = path.read_bytes()
@@ -257,7 +256,7 @@ class DataFolder:
         except ValueError as error:  # includes msgspec's errors
             raise _damaged(path, "not what this program writes") from error
 
-    def _save(self, name: str, value: _Identity | _SavedMembership | _LogNote | _SavedPermissions) -> None:
+    def _save(self, name: str, value: _Identity | _SavedMembership | _LogMarker | _SavedPermissions) -> None:
         path = self.path / name
         try:
             write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)

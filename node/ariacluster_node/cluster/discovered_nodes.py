@@ -6,7 +6,7 @@ enough to find all others.
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import structlog
 
@@ -16,6 +16,16 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.node_info import NodeInfo
 
 log = structlog.get_logger()
+
+
+EXPIRE_S = 15.0
+"""Seconds until a reported node is forgotten unless it is reported again."""
+
+MAX_NODES = 1000
+"""Limit for reported nodes. A LAN has fewer."""
+
+MAX_CONCURRENT = 8
+"""Nodes that are contacted at a time."""
 
 
 class Discovery(Protocol):
@@ -41,14 +51,11 @@ class Discovery(Protocol):
         """Withdraw the announcement. Idempotent."""
 
 
-EXPIRE_S = 15.0
-"""Seconds until a reported node is forgotten unless it is reported again."""
+class _Sighting(NamedTuple):
+    """A node's description, and when it arrived (monotonic, s)."""
 
-MAX_NODES = 1000
-"""Limit for reported nodes. A LAN has fewer."""
-
-MAX_CONCURRENT = 8
-"""Nodes that are contacted at a time."""
+    node: NodeInfo
+    at: float
 
 
 class DiscoveredNodes:
@@ -62,9 +69,9 @@ class DiscoveredNodes:
         self._clock = clock
         self._announcement = announcement
         self._last_announcement: NodeInfo | None = None
-        self._reported: dict[tuple[str, str], tuple[NodeInfo, float]] = {}
-        self._own_reports: dict[str, tuple[NodeInfo, float]] = {}  # sent by the nodes themselves
-        self._announced: dict[str, tuple[NodeInfo, float]] = {}  # announcements, and when each was first seen
+        self._reported: dict[tuple[str, str], _Sighting] = {}
+        self._own_reports: dict[str, _Sighting] = {}  # sent by the nodes themselves
+        self._announced: dict[str, _Sighting] = {}  # announcements, and when each was first seen
 
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
@@ -75,21 +82,22 @@ class DiscoveredNodes:
         """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
         network failure, multicast can be outdated for a minute."""
         since = self._clock.monotonic() - EXPIRE_S
-        self._reported = {key: report for key, report in self._reported.items() if report[1] > since}
-        self._own_reports = {node: report for node, report in self._own_reports.items() if report[1] > since}
+        self._reported = {key: report for key, report in self._reported.items() if report.at > since}
+        self._own_reports = {node: report for node, report in self._own_reports.items() if report.at > since}
         known = {report.node_id: report for report, _ in self._reported.values()}
-        for node, (announced, seen) in self._read_announcements().items():
-            own, reported = self._own_reports.get(node, (announced, seen))
-            # Under another address it may be a copy of the node.
-            known[node] = own if reported > seen and own.api_address == announced.api_address else announced
+        for node, announced in self._read_announcements().items():
+            own = self._own_reports.get(node, announced)
+            # A report from another address may come from a copy of the node, so it doesn't replace the announcement.
+            is_newer = own.at > announced.at and own.node.api_address == announced.node.api_address
+            known[node] = own.node if is_newer else announced.node
         known.pop(self._announcement().node_id, None)
         return [known[node] for node in sorted(known)]
 
-    def _read_announcements(self) -> dict[str, tuple[NodeInfo, float]]:
+    def _read_announcements(self) -> dict[str, _Sighting]:
         now, before = self._clock.monotonic(), self._announced
         entries = self._discovery.nodes() if self._discovery is not None else []
         self._announced = {
-            node.node_id: known if (known := before.get(node.node_id)) and known[0] == node else (node, now)
+            node.node_id: known if (known := before.get(node.node_id)) and known.node == node else _Sighting(node, now)
             for node in entries
         }
         return self._announced
@@ -112,11 +120,11 @@ class DiscoveredNodes:
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
         """Store a node's description, sent by `itself` or by another node."""
-        self._read_announcements()  # so that this report is newer than them
+        self._read_announcements()  # gives new announcements their time first, so that this report counts as newer
         key = (report.node_id, report.api_address)
         if key in self._reported or len(self._reported) < MAX_NODES:
             self._reported.pop(key, None)  # last in order: the latest address of a node counts
-            self._reported[key] = (report, self._clock.monotonic())
+            self._reported[key] = _Sighting(report, self._clock.monotonic())
             if itself:
                 self._own_reports[report.node_id] = self._reported[key]
 

@@ -10,8 +10,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import Member, host_port
-from ariacluster_node.cluster import cluster_choice
-from ariacluster_node.cluster.cluster_choice import successor_proof
+from ariacluster_node.cluster.cluster_choice import cluster_to_join, successor_proof
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.raft.interface import ConsensusStatus
@@ -85,10 +84,10 @@ class LocalNode:
         """Change and save the membership."""
         async with self._save_lock:
             assert self.membership is not None
-            now = msgspec.structs.replace(self.membership, **changes)
-            if now != self.membership:
-                await self._data_folder.save_membership(now)
-                self.membership = now
+            changed = msgspec.structs.replace(self.membership, **changes)
+            if changed != self.membership:
+                await self._data_folder.save_membership(changed)
+                self.membership = changed
 
     async def register(self) -> None:
         """Wait until this node has caught up, then add it to the table."""
@@ -100,8 +99,8 @@ class LocalNode:
         while not self._replica.ready:
             await changed.wait(POLL_INTERVAL_S)
             if self._replica.status and not self._replica.ready:
-                leads = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
-                last_reason = self._log_once(last_reason, leads)
+                reason = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
+                last_reason = self._log_once(last_reason, reason)
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)
         while not self._is_registered():
@@ -118,11 +117,8 @@ class LocalNode:
         status, members = self._replica.status, self._replica.table.members
         if status is None or self.member.id not in members:
             return not self._registered
-        return (
-            len(status.voters)
-            < 3
-            <= sum(not (member.lost_since or member.vote_released) for member in members.values())
-        )
+        available = sum(not (member.lost_since or member.vote_released) for member in members.values())
+        return len(status.voters) < 3 <= available
 
     def _is_registered(self) -> bool:
         known = self._replica.table.members.get(self.member.id)
@@ -141,6 +137,22 @@ class LocalNode:
         by name."""
         if self.membership is None:
             raise NotReady("cluster.not_joined")
+        self._check_admission(join_request, self.membership)
+        if self.membership.single_node:
+            if better := cluster_to_join(self.announcement(), self._discovered.nodes()):
+                raise NotReady("join.redirect", node=better.nodes[0].node_name)
+            # Save this before the other node gets the key. Otherwise this node could restart and leave it for another cluster.
+            await self._update_membership(single_node=False)
+        key = self.membership.former.get(join_request.from_cluster)
+        return msgspec.structs.replace(
+            self.membership,
+            former={},
+            proof=successor_proof(key, join_request.from_cluster, self.membership.cluster_id) if key else "",
+            peers={**self.membership.peers, self.member.id: self.member.raft_address},
+            api_addresses={**self.membership.api_addresses, self.member.id: self.member.api_address},
+        )
+
+    def _check_admission(self, join_request: JoinRequest, membership: Membership) -> None:
         if join_request.cluster_name != self.cluster_name:
             raise Conflict("join.other_name", name=self.cluster_name, field="cluster_name")
         if self.leaving or self._replica.table.successor is not None:
@@ -153,33 +165,16 @@ class LocalNode:
                 needed=self._replica.table.command_version,
                 field="version",
             )
-        here = join_request.from_cluster and join_request.from_cluster in {
-            self.membership.recovered_from,
-            *self._replica.table.merged_clusters,
-        }
+        predecessors = {membership.recovered_from, *self._replica.table.merged_clusters}
+        from_predecessor = join_request.from_cluster and join_request.from_cluster in predecessors
         if join_request.from_cluster and not self._replica.ready:
             raise NotReady("cluster.catching_up")
-        if join_request.disconnected and not here:
-            raise Conflict(
-                "join.not_successor",
-                field="from_cluster",
-            )
-        if self._is_known_id(join_request.node_id) and not here:
+        if join_request.disconnected and not from_predecessor:
+            raise Conflict("join.not_successor", field="from_cluster")
+        if self._is_known_id(join_request.node_id) and not from_predecessor:
             # Members remember their cluster and don't ask. This node has a copy of a member's data folder, or has lost
             # its log and with it its votes.
             raise Conflict("join.duplicate_id", id=join_request.node_id, field="node_id")
-        if self.membership.single_node:  # save that it no longer is, before the other node gets the key
-            if better := cluster_choice.cluster_to_join(self.announcement(), self._discovered.nodes()):
-                raise NotReady("join.redirect", node=better.nodes[0].node_name)
-            await self._update_membership(single_node=False)
-        key = self.membership.former.get(join_request.from_cluster)
-        return msgspec.structs.replace(
-            self.membership,
-            former={},
-            proof=successor_proof(key, join_request.from_cluster, self.membership.cluster_id) if key else "",
-            peers={**self.membership.peers, self.member.id: self.member.raft_address},
-            api_addresses={**self.membership.api_addresses, self.member.id: self.member.api_address},
-        )
 
     def _is_known_id(self, node: str) -> bool:
         status = self._replica.status
@@ -187,8 +182,8 @@ class LocalNode:
             return True
         if status is None:
             return False
-        here = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
-        return node in status.voters or node in here
+        connected = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
+        return node in status.voters or node in connected
 
     # -- leader and addresses -------------------------------------------------------------------------------------
 
@@ -213,21 +208,21 @@ class LocalNode:
 
     def announcement(self) -> NodeInfo:
         """Describe this node to others."""
-        kept = self.membership
+        membership = self.membership
         return NodeInfo(
             node_id=self.member.id,
             node_name=self.member.name,
             cluster_name=self.cluster_name,
-            cluster_id=kept.cluster_id if kept else "",
+            cluster_id=membership.cluster_id if membership else "",
             address=self.member.address,
             port=self.member.port,
             raft_port=int(self.member.raft_address.rpartition(":")[2]),
             version=self.member.version,
-            members=max(1, len(self._replica.table.members)) if kept else 0,
-            created_at=kept.created_at if kept else 0,
-            single_node=kept is not None and kept.single_node and not self._replica.table.tasks,
-            recovered_from=kept.recovered_from if kept else "",
-            invited=self._invited and kept is None,
+            members=max(1, len(self._replica.table.members)) if membership else 0,
+            created_at=membership.created_at if membership else 0,
+            single_node=membership is not None and membership.single_node and not self._replica.table.tasks,
+            recovered_from=membership.recovered_from if membership else "",
+            invited=self._invited and membership is None,
             run_id=self.run_id,
         )
 

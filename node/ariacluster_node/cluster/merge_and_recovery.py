@@ -6,7 +6,7 @@ recovers a cluster that lost its majority (`recover`), as a new cluster; the oth
 
 1. The consensus of the old cluster is stopped, so its table doesn't change any more.
 2. The table is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
-3. The consensus of the new cluster starts, and the saved rows are proposed there (`domain.state_merge`).
+3. The consensus of the new cluster starts, and the saved tasks are proposed there (`state/merge.py`).
 
 After a crash, the node is in the old cluster before the second write, and continues with step 3 after it. The worker waits
 until the import is done, because its tasks aren't in the new table yet.
@@ -14,13 +14,14 @@ until the import is done, because its tasks aren't in the new table yet.
 
 import asyncio
 import hmac
+from collections.abc import Collection
 from itertools import islice
 
 import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
-from ariacluster_node.cluster import cluster_choice as rules
+from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.cluster_choice import Join, successor_proof
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
@@ -42,8 +43,8 @@ log = structlog.get_logger()
 POLL_INTERVAL_S = 1.0
 """Seconds between checks for other clusters."""
 
-GREET_INTERVAL_S = 10.0
-"""Shorter than the time after which a reported node is forgotten."""
+CONTACT_INTERVAL_S = 10.0
+"""Seconds between exchanges with the nodes of `--join`: less than the time after which a reported node is forgotten."""
 
 QUERY_INTERVAL_S = 3.0
 """Seconds between queries of a node that is alone: multicast may start to work."""
@@ -54,16 +55,16 @@ MERGE_DELAY_S = 1.5
 LEADERLESS_S = 5.0
 """Seconds without a leader until a node looks for its cluster elsewhere."""
 
-DOUBT_S = 15.0
+UNPROVEN_RETRY_S = 15.0
 """Seconds until a cluster is asked again that couldn't prove to be this one's successor. Another node may be able to."""
 
-MAX_DOUBTED = 1000
+MAX_UNPROVEN = 1000
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to import the state."""
 
 CHUNK_SIZE = 200
-"""Rows per proposal."""
+"""Commands per proposal."""
 
 MERGE_TIMEOUT_S = 20.0
 """Seconds that a request waits for the move. It continues after that."""
@@ -86,7 +87,6 @@ class ClusterMerge:
         self._replica = replica
         self._discovered = discovered
         self._bootstrap = bootstrap
-        self._greeted_at = float("-inf")
         self._data_folder = data_folder
         self._clock = clock
         self._credentials = credentials
@@ -95,8 +95,9 @@ class ClusterMerge:
         self._others_seen_at: float | None = None
         self._leaderless_since: float | None = None
         self._asked_at = float("-inf")
+        self._contacted_at = float("-inf")
         self._logged_clusters: frozenset[str] = frozenset()
-        self._doubted: dict[str, float] = {}
+        self._unproven: dict[str, float] = {}
         """Clusters that claimed to be this one's successor without proof, and when."""
 
     # -- find the target ------------------------------------------------------------------------------------------
@@ -122,13 +123,8 @@ class ClusterMerge:
         now = self._clock.monotonic()
         if status.leader is not None:
             self._leaderless_since = None
-            await self._greet_invited(own, now)
-            if self._replica.is_active_leader and status.missing and now - self._asked_at >= LEADERLESS_S:
-                # The missing nodes may have recovered the cluster, and multicast may not work.
-                self._asked_at = now
-                await self._discovered.exchange_nodes(
-                    own.api_addresses[node] for node in status.missing if node in own.api_addresses
-                )
+            await self._contact_invited(own, now)
+            await self._contact_missing(own, status.missing, now)
             return await self._find_better_cluster(own, now)
         if self._leaderless_since is None:
             self._leaderless_since = now
@@ -137,17 +133,23 @@ class ClusterMerge:
             return await self._find_successor(own)
         return None
 
-    async def _greet_invited(self, own: Membership, now: float) -> None:
+    async def _contact_invited(self, own: Membership, now: float) -> None:
         """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
-        if now - self._greeted_at >= GREET_INTERVAL_S:
-            self._greeted_at = now
+        if now - self._contacted_at >= CONTACT_INTERVAL_S:
+            self._contacted_at = now
             await self._discovered.exchange_nodes(set(self._bootstrap.invited_by) - set(own.api_addresses.values()))
+
+    async def _contact_missing(self, own: Membership, missing: Collection[str], now: float) -> None:
+        """Let the leader contact the missing voters. They may have recovered the cluster, and multicast may not work."""
+        if self._replica.is_active_leader and missing and now - self._asked_at >= LEADERLESS_S:
+            self._asked_at = now
+            await self._discovered.exchange_nodes(own.api_addresses[n] for n in missing if n in own.api_addresses)
 
     async def _find_better_cluster(self, own: Membership, now: float) -> Membership | None:
         """Look for a better place for a working cluster: its successor, or a larger cluster if this node is alone."""
         nodes = self._find_nodes()
         announced = self._local_node.announcement()
-        if successors := rules.recovered_cluster(announced, nodes):
+        if successors := cluster_choice.recovered_cluster(announced, nodes):
             if self._replica.is_active_leader and (into := await self._join_successor(successors, own)):
                 log.info("merging into recovered cluster", cluster=into.cluster_id)
                 await self._propose_merge(into)
@@ -158,7 +160,7 @@ class ClusterMerge:
         if now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
             self._discovered.query()
-        if not rules.cluster_to_join(announced, nodes):
+        if not cluster_choice.cluster_to_join(announced, nodes):
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
@@ -166,9 +168,9 @@ class ClusterMerge:
             await self._discovered.exchange_nodes(n.api_address for n in nodes if n.cluster_name == own.cluster_name)
         if now - self._others_seen_at < MERGE_DELAY_S:
             return None
-        # From here on it admits nobody. If it admitted a node before, it stays.
+        # A node that this one admits would be left behind. So stop admitting, and check again that this one is still alone.
         self._local_node.leaving = True
-        better = rules.cluster_to_join(self._local_node.announcement(), self._find_nodes())
+        better = cluster_choice.cluster_to_join(self._local_node.announcement(), self._find_nodes())
         into = await self._request_join(better, own) if better else None
         if into is None or not self._local_node.announcement().single_node:
             self._local_node.leaving = False
@@ -183,19 +185,19 @@ class ClusterMerge:
         )
         self._discovered.query()
         nodes = self._find_nodes()
-        if successors := rules.recovered_cluster(self._local_node.announcement(), nodes):
+        if successors := cluster_choice.recovered_cluster(self._local_node.announcement(), nodes):
             return await self._join_successor(successors, own)
-        for others in rules.other_clusters(self._local_node.announcement(), nodes):
+        for others in cluster_choice.other_clusters(self._local_node.announcement(), nodes):
             if into := await self._join_successor(Join(others), own, disconnected=True):
                 return into
         return None
 
     def _find_nodes(self) -> list[NodeInfo]:
         """Return the nodes on the LAN. False successors of this cluster look like any other cluster."""
-        since = self._clock.monotonic() - DOUBT_S
+        since = self._clock.monotonic() - UNPROVEN_RETRY_S
         return [
             msgspec.structs.replace(node, recovered_from="")
-            if self._doubted.get(node.cluster_id, float("-inf")) > since
+            if self._unproven.get(node.cluster_id, float("-inf")) > since
             else node
             for node in self._discovered.nodes()
         ]
@@ -212,21 +214,21 @@ class ClusterMerge:
             if hmac.compare_digest(membership.proof.encode(), expected.encode()):
                 return msgspec.structs.replace(membership, proof="")
         if answered:
-            self._doubt(target.nodes)
+            self._mark_unproven(target.nodes)
         return None
 
-    def _doubt(self, nodes: tuple[NodeInfo, ...]) -> None:
+    def _mark_unproven(self, nodes: tuple[NodeInfo, ...]) -> None:
         cluster = nodes[0].cluster_id
-        if cluster not in self._doubted:
+        if cluster not in self._unproven:
             log.warning(
                 "cluster has no proof that it continues this one",
                 cluster=cluster,
                 nodes=sorted(node.node_name for node in nodes),
                 hint="if it is yours, run `ariacluster cluster merge`",
             )
-        if len(self._doubted) >= MAX_DOUBTED:
-            self._doubted.clear()
-        self._doubted[cluster] = self._clock.monotonic()
+        if len(self._unproven) >= MAX_UNPROVEN:
+            self._unproven.clear()
+        self._unproven[cluster] = self._clock.monotonic()
 
     async def _request_join(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
         for node in target.nodes:
@@ -248,7 +250,7 @@ class ClusterMerge:
 
     def other_clusters(self) -> list[tuple[NodeInfo, ...]]:
         """Return the nodes of each other cluster with this name, the preferred cluster first."""
-        return rules.other_clusters(self._local_node.announcement(), self._find_nodes())
+        return cluster_choice.other_clusters(self._local_node.announcement(), self._find_nodes())
 
     def find_cluster(self, into: str) -> tuple[NodeInfo, ...]:
         """Return the nodes of another cluster, given the start of its id; empty if there is only one. Raises `NotFound` or
@@ -347,9 +349,9 @@ class ClusterMerge:
         self._replica.import_done = True
         self._merged.set()
 
-    async def _import_table(self, table: ClusterState, of: str) -> None:
+    async def _import_table(self, table: ClusterState, source: str) -> None:
         own = self._local_node.membership
-        commands = export_commands(table, of, recovered=own is not None and own.recovered_from == of)
+        commands = export_commands(table, source, recovered=own is not None and own.recovered_from == source)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
 
@@ -358,31 +360,31 @@ class ClusterMerge:
             try:
                 outcomes = await self._replica.propose(commands)
                 if any(isinstance(outcome, Refusal) and outcome.code == ClusterMerging.code for outcome in outcomes):
-                    # `wait_for_merge` cancels this.
+                    # This cluster is merging, too. Keep trying until `wait_for_merge` cancels the import.
                     raise ClusterMerging("cluster.merging")
                 return
-            except InvalidInput as error:  # too large, with its history or together with other rows
+            except InvalidInput as error:  # too large, with its history or together with other tasks
                 if len(commands) > 1:
                     middle = len(commands) // 2
                     await self._import_commands(commands[:middle])
                     await self._import_commands(commands[middle:])
                     return
-                slimmer = [_without_history(command) for command in commands]
-                if slimmer == commands:
+                smaller = [_without_history(command) for command in commands]
+                if smaller == commands:
                     log.error("task not imported: too large", what=_name(commands[0]), reason=error.detail)
                     return
-                commands = slimmer
+                commands = smaller
             except AriaClusterError as error:
                 log.info("state import delayed", reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
-def _combined(table: ClusterState, older: ClusterState, of: str) -> ClusterState:
-    """Return a copy of `table` with the rows of `older`. The copy is open even if `table` was merged: the other members don't
-    bring the rows of `older`, so it must be imported in any case."""
+def _combined(table: ClusterState, older: ClusterState, source: str) -> ClusterState:
+    """Return a copy of `table` with the tasks of `older`. The copy is open even if `table` was merged: the other members don't
+    bring the tasks of `older`, so it must be imported in any case."""
     both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
     both.successor = None
-    apply(both, Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, of))))
+    apply(both, Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, source))))
     both.recent_proposals.pop("together")
     return both
 

@@ -63,9 +63,9 @@ class NodeActions:
         changes = {name: value for name, value in given.items() if value is not msgspec.UNSET}
 
         def command() -> SetNodeLimits | None:
-            now = self.find(member.id).limits
-            changed = msgspec.structs.replace(now, **changes)
-            return None if changed == now else SetNodeLimits(member.id, changed, now)
+            current = self.find(member.id).limits
+            changed = msgspec.structs.replace(current, **changes)
+            return None if changed == current else SetNodeLimits(member.id, changed, current)
 
         await self._replica.change_current(command)
         return member

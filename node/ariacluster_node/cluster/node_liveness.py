@@ -6,6 +6,7 @@ records in the log that a member is lost after `node_timeout`, and removes it af
 
 import asyncio
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 import msgspec
 import structlog
@@ -22,7 +23,7 @@ from ariacluster_node.system.concurrency import until_next
 
 log = structlog.get_logger()
 
-OFFLINE_AFTER = 5.0
+OFFLINE_AFTER_S = 5.0
 """Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
 
 WATCH_S = 15.0
@@ -36,13 +37,20 @@ MIN_OFFLINE_S = 3600.0
 been off, or the clock was set."""
 
 
+class LatestReport(NamedTuple):
+    """A node's report, and when the leader received it (monotonic, s)."""
+
+    report: StatusReport
+    at: float
+
+
 class NodeStatusTable:
     """Reports of all nodes: received from them on the leader, forwarded by the leader on the others."""
 
     def __init__(self, replica: Replica, clock: ClusterClock) -> None:
         self._replica = replica
         self._clock = clock
-        self._reports: dict[str, tuple[StatusReport, float]] = {}
+        self._reports: dict[str, LatestReport] = {}
         self._reported_at: dict[str, float] = {}  # last direct report of each node, not forwarded by a leader
         self._disconnected: set[str] = set()  # nodes that closed their stream to this leader
         self._leading_since: float | None = None
@@ -52,7 +60,7 @@ class NodeStatusTable:
         """Store a report that a node sent to this one."""
         now = self._clock.monotonic()
         self._compare_clock(report, 0.0)
-        self._reports[report.node] = (report, now)
+        self._reports[report.node] = LatestReport(report, now)
         self._reported_at[report.node] = now
         self._disconnected.discard(report.node)
 
@@ -64,19 +72,19 @@ class NodeStatusTable:
     def update_all(self, overview: Overview) -> None:
         """Store the reports that the leader forwarded."""
         now = self._clock.monotonic()
-        for report in overview.nodes:
-            known = self._reports.get(report.report.node)
-            if known is None or known[1] < now - report.age:
-                self._compare_clock(report.report, report.age)
-                self._reports[report.report.node] = (report.report, now - report.age)
+        for received in overview.nodes:
+            report, at = received.report, now - received.age
+            if report.node not in self._reports or self._reports[report.node].at < at:
+                self._compare_clock(report, received.age)
+                self._reports[report.node] = LatestReport(report, at)
 
     def _compare_clock(self, report: StatusReport, age: float) -> None:
         if report.clock and report.node != self._replica.node_id:
             age_ms = round(age * 1000)
             self._clock.compare(report.node, report.clock + age_ms, report.agreed_time and report.agreed_time + age_ms)
 
-    def reports(self) -> dict[str, tuple[StatusReport, float]]:
-        """Return every member's last report and the time it was received (monotonic, s)."""
+    def reports(self) -> dict[str, LatestReport]:
+        """Return every member's last report."""
         members = self._replica.table.members
         return {node: report for node, report in self._reports.items() if node in members}
 
@@ -99,8 +107,8 @@ class NodeStatusTable:
 
     def progress(self, node: str | None, task: str) -> Progress | None:
         """Return the node's last report on a task. The speed is 0 if the node is offline."""
-        report = self._reports.get(node) if node else None
-        progress = report[0].tasks.get(task) if report else None
+        latest = self._reports.get(node) if node else None
+        progress = latest.report.tasks.get(task) if latest else None
         if progress is None or node is None or not progress.speed or node not in self._replica.table.members:
             return progress
         return progress if self.view(node).online else msgspec.structs.replace(progress, speed=0, connections=0)
@@ -116,7 +124,7 @@ class NodeStatusTable:
     def _view(self, node: str, now: float) -> NodeView:
         report, at = self._reports.get(node, (None, None))
         silent = None if at is None else now - at
-        online = silent is not None and silent < OFFLINE_AFTER
+        online = silent is not None and silent < OFFLINE_AFTER_S
         vanished = False
         if self._leading_since is not None:
             reported = self._reported_at.get(node, float("-inf")) >= self._leading_since
@@ -145,22 +153,24 @@ class LostNodeMonitor:
         """Run until cancelled."""
         while True:
             await asyncio.sleep(until_next(MEMBER_CHECK_INTERVAL_S))
-            if not self._replica.is_active_leader or not (status := self._replica.status):
-                continue
-            commands = self._decide(status)
-            if commands:
-                names = {member.id: member.name for member in self._replica.table.members.values()}
-                try:
-                    await self._replica.propose(commands)
-                except AriaClusterError as error:
-                    log.info("member status not recorded", reason=error.detail)
-                    continue
-                for command in commands:
-                    match command:
-                        case MarkLost(node, since):
-                            log.info("node lost" if since else "node back", node=names.get(node, node))
-                        case Unregister(node):
-                            log.warning("offline node removed", node=names.get(node, node))
+            status = self._replica.status
+            if self._replica.is_active_leader and status and (commands := self._decide(status)):
+                await self._propose(commands)
+
+    async def _propose(self, commands: list[Command]) -> None:
+        # Read the names first: a removed member has none afterwards.
+        names = {member.id: member.name for member in self._replica.table.members.values()}
+        try:
+            await self._replica.propose(commands)
+        except AriaClusterError as error:
+            log.info("member status not recorded", reason=error.detail)
+            return
+        for command in commands:
+            match command:
+                case MarkLost(node, since):
+                    log.info("node lost" if since else "node back", node=names.get(node, node))
+                case Unregister(node):
+                    log.warning("offline node removed", node=names.get(node, node))
 
     def _decide(self, status: ConsensusStatus) -> list[Command]:
         table = self._replica.table
@@ -192,16 +202,16 @@ def find_lost_members(
             commands.append(MarkLost(view.member.id, 0))
         elif not view.online and not since and silent is not None and silent > node_timeout:
             commands.append(MarkLost(view.member.id, now - round(silent * 1000)))
-    away = {view.member.id for view in views if not view.online}
+    offline = {view.member.id for view in views if not view.online}
     for view in sorted(views, key=lambda view: (view.member.lost_since, view.member.id)):
         node, since = view.member.id, view.member.lost_since
-        watched = (view.silent_for or 0.0) >= min(forget_after, MIN_OFFLINE_S)
-        is_overdue = since and watched and now - since > forget_after * 1000
-        if is_overdue and node in away and _keeps_majority(node, voters, away):
+        seen_offline = (view.silent_for or 0.0) >= min(forget_after, MIN_OFFLINE_S)
+        is_overdue = since and seen_offline and now - since > forget_after * 1000
+        if is_overdue and node in offline and _keeps_majority(node, voters, offline):
             return [*commands, Unregister(node)]
     return commands
 
 
-def _keeps_majority(node: str, voters: Collection[str], away: Collection[str]) -> bool:
+def _keeps_majority(node: str, voters: Collection[str], offline: Collection[str]) -> bool:
     remaining = set(voters) - {node}
-    return 2 * len(remaining - set(away)) > len(remaining)
+    return 2 * len(remaining - set(offline)) > len(remaining)

@@ -1,4 +1,4 @@
-"""HTTP client for the other nodes of the cluster."""
+"""Send requests to the other nodes: `PeerClient` lists them, and `HttpPeerClient` sends them over HTTP."""
 
 import asyncio
 import io
@@ -19,20 +19,74 @@ from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
 from ariacluster.protocol.problems import error_of_peer
 from ariacluster.protocol.requests import TransferRequest
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
-from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_messages import (
     MAX_OVERVIEW,
+    MAX_PARTIAL,
     MAX_REPORT,
     STREAM_REFUSED,
     Overview,
     ReportFrame,
+    block_digest,
     decode_overview,
+    decode_partial,
     encode,
     peer_token,
 )
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
 from ariacluster_node.system.peer_addresses import PeerAddresses
+
+T = TypeVar("T")
+
+# All timeouts are in seconds.
+JOIN_TIMEOUT = aiohttp.ClientTimeout(total=3.0)
+NODES_TIMEOUT = aiohttp.ClientTimeout(total=1.0)
+LIST_TIMEOUT = aiohttp.ClientTimeout(total=10.0, sock_connect=2.0)
+LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
+TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
+
+FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.0)
+"""The file of a running download may pause; a node that lost its power does not end the connection."""
+
+FILE_BUFFER = 128 * 1024
+"""Bytes of a file that are read ahead for each reader."""
+
+DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
+"""Long enough for 15 MiB over slow Wi-Fi."""
+
+DESCRIBE_TIMEOUT = aiohttp.ClientTimeout(total=900.0, sock_connect=3.0)
+"""The other node finds the holes of every file before it answers: minutes for a huge torrent on a slow disk."""
+
+BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=60.0, sock_connect=3.0, sock_read=20.0)
+"""A block takes long over a slow uplink; a dead node does not even accept the connection."""
+
+STREAM_TIMEOUT_S = 2.0
+"""Time limit for opening a report stream."""
+
+STREAM_CLOSE_TIMEOUT = aiohttp.ClientWSTimeout(ws_close=0.5)
+
+HEARTBEAT_S = 3.0
+"""Seconds of silence before the leader is pinged. The stream is lost if no answer comes within half of that."""
+
+MAX_NODES = 1000
+"""Nodes taken from one answer."""
+
+MAX_JSON_BYTES = 16 * 1024 * 1024
+MAX_ERROR_BYTES = 64 * 1024
+
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+
+_NETWORK_ERRORS = (aiohttp.ClientError, TimeoutError, OSError, ValueError)
+"""`ValueError`: the address or path is one that this node must not send a request to."""
+
+
+class FileRange(NamedTuple):
+    """Bytes of a task's file. `file`: its number, from 1."""
+
+    task_id: str
+    file: int
+    offset: int
+    length: int
 
 
 class ReportStream(Protocol):
@@ -69,17 +123,8 @@ class PeerResponse:
             raise _no_answer(self._api_address, error) from None
 
 
-class FileRange(NamedTuple):
-    """Bytes of a task's file. `file`: its number, from 1."""
-
-    task_id: str
-    file: int
-    offset: int
-    length: int
-
-
 class PeerClient(Protocol):
-    """HTTP client for the other nodes. `api_address` is `host:port` of a node's API.
+    """Requests to the other nodes. `api_address` is `host:port` of a node's API.
 
     Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers.
     """
@@ -135,48 +180,6 @@ class PeerClient(Protocol):
         """Read `length` bytes of `file`, verified with the digest of the block. Errors as `describe_partial`."""
 
 
-T = TypeVar("T")
-
-# All timeouts are in seconds.
-JOIN_TIMEOUT = aiohttp.ClientTimeout(total=3.0)
-NODES_TIMEOUT = aiohttp.ClientTimeout(total=1.0)
-LIST_TIMEOUT = aiohttp.ClientTimeout(total=10.0, sock_connect=2.0)
-LIVE_TIMEOUT = aiohttp.ClientTimeout(total=2.0)
-TRANSFER_TIMEOUT = aiohttp.ClientTimeout(total=8.0)
-
-FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.0)
-"""The file of a running download may pause; a node that lost its power does not end the connection."""
-
-FILE_BUFFER = 128 * 1024
-"""Bytes of a file that are read ahead for each reader."""
-
-DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
-"""Long enough for 15 MiB over slow Wi-Fi."""
-
-DESCRIBE_TIMEOUT = aiohttp.ClientTimeout(total=900.0, sock_connect=3.0)
-"""The other node finds the holes of every file before it answers: minutes for a huge torrent on a slow disk."""
-
-BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=60.0, sock_connect=3.0, sock_read=20.0)
-"""A block takes long over a slow uplink; a dead node does not even accept the connection."""
-
-STREAM_TIMEOUT = 2.0
-"""For opening a report stream."""
-
-STREAM_CLOSE_TIMEOUT = aiohttp.ClientWSTimeout(ws_close=0.5)
-
-HEARTBEAT = 3.0
-"""Seconds of silence before the leader is pinged. The stream is lost if no answer comes within half of that."""
-
-MAX_NODES = 1000
-"""Nodes taken from one answer."""
-
-MAX_JSON_BYTES = 16 * 1024 * 1024
-MAX_ERROR_BYTES = 64 * 1024
-
-
-REDIRECTS = frozenset({301, 302, 303, 307, 308})
-
-
 class _Response(aiohttp.ClientResponse):
     """Remembers the IP address that answered, and refuses redirects: `ws_connect` has no option for that."""
 
@@ -191,11 +194,19 @@ class _Response(aiohttp.ClientResponse):
         return self
 
 
+class _Reply(NamedTuple):
+    """A successful response. `source`: the IP address that answered."""
+
+    body: bytes
+    headers: Mapping[str, str]
+    source: str
+
+
 class HttpPeerClient:
     """Implement `PeerClient` over HTTP. `key` is the cluster's key, None until this node belongs to a cluster."""
 
-    def __init__(self, addresses: PeerAddresses | None = None) -> None:
-        self._addresses = addresses or PeerAddresses()
+    def __init__(self, peer_addresses: PeerAddresses | None = None) -> None:
+        self._peer_addresses = peer_addresses or PeerAddresses()
         self.key: bytes | None = None
         self._session: aiohttp.ClientSession | None = None
 
@@ -203,7 +214,7 @@ class HttpPeerClient:
         # No compression: files rarely compress, and the length of the body is checked. No connection limit: each client
         # that reads a file through this node holds one, and other requests must not wait for it.
         connector = aiohttp.TCPConnector(limit=0)
-        # The other node checks the names that browsers use for it; a person may know it under another one.
+        # The other node refuses host names that it doesn't know, and `--join` may name it by any. It always accepts localhost.
         headers = {"Accept-Encoding": "identity", "Host": "localhost"}
         self._session = aiohttp.ClientSession(
             connector=connector, headers=headers, response_class=_Response, auto_decompress=False
@@ -215,53 +226,51 @@ class HttpPeerClient:
             self._session = None
 
     async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
-        body, source = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
-        membership = _decode(body, Membership, api_address)
+        reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
+        membership = _decode(reply.body, Membership, api_address)
         # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
-        if contains(LOOPBACK, source):
+        if contains(LOOPBACK, reply.source):
             for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
-                self._addresses.accept(source, [address])
+                self._peer_addresses.accept(reply.source, [address])
         return membership
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        body, source = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
-        nodes = _decode(body, list[NodeInfo], api_address)
+        reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
+        nodes = _decode(reply.body, list[NodeInfo], api_address)
         host, _, port = api_address.rpartition(":")
         # The address that answered is right, whatever the node believes its address to be.
         nodes[:1] = [
-            msgspec.structs.replace(node, address=host.strip("[]") if ip_of(host) else source, port=int(port))
+            msgspec.structs.replace(node, address=host.strip("[]") if ip_of(host) else reply.source, port=int(port))
             for node in nodes[:1]
         ]
-        accepted = await asyncio.to_thread(self._addresses.accepted, source, nodes[: 1 + MAX_NODES])
+        accepted = await asyncio.to_thread(self._peer_addresses.accepted, reply.source, nodes[: 1 + MAX_NODES])
         if not accepted or accepted[0] is not nodes[0]:
             raise Unavailable("peer.anonymous", address=api_address)
         return accepted
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)
-        body, _ = await self._request("GET", api_address, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
-        return _decode(body, LiveResource, api_address)
+        reply = await self._request("GET", api_address, path, timeout=LIVE_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(reply.body, LiveResource, api_address)
 
     async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
         path = routes.TASK_FILES.format(id=task_id)
-        body, _ = await self._request("GET", api_address, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
-        return _decode(body, TaskFilesResource, api_address)
+        reply = await self._request("GET", api_address, path, timeout=LIST_TIMEOUT, max_bytes=MAX_JSON_BYTES)
+        return _decode(reply.body, TaskFilesResource, api_address)
 
     @asynccontextmanager
     async def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
     ) -> AsyncIterator[PeerResponse]:
-        if self._session is None:
-            raise Unavailable("node_error.stopping")
         try:
-            response = await self._session.request(
+            response = await self._require_session().request(
                 method,
                 await self._url(api_address, path),
-                headers={**headers, **self._credentials(api_address)},
+                headers={**headers, **self._auth_headers(api_address)},
                 timeout=FILE_TIMEOUT,
                 read_bufsize=FILE_BUFFER,
             )
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+        except _NETWORK_ERRORS as error:
             raise _no_answer(api_address, error) from None
         async with response:
             yield PeerResponse(response, api_address)
@@ -272,15 +281,14 @@ class HttpPeerClient:
         return data
 
     async def file_digest(self, api_address: str, part: FileRange) -> str:
-        return _decode(
-            await self._get_range(api_address, routes.PEER_FILE_DIGEST, part, MAX_ERROR_BYTES), str, api_address
-        )
+        body = await self._get_range(api_address, routes.PEER_FILE_DIGEST, part, MAX_ERROR_BYTES)
+        return _decode(body, str, api_address)
 
     async def _get_range(self, api_address: str, route: str, part: FileRange, max_bytes: int) -> bytes:
         path = route.format(id=part.task_id, index=part.file)
         query = {"offset": str(part.offset), "length": str(part.length)}
-        body, _ = await self._request("GET", api_address, path, query=query, timeout=BLOCK_TIMEOUT, max_bytes=max_bytes)
-        return body
+        reply = await self._request("GET", api_address, path, query=query, timeout=BLOCK_TIMEOUT, max_bytes=max_bytes)
+        return reply.body
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         await self._post_json(api_address, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)
@@ -291,29 +299,29 @@ class HttpPeerClient:
 
     async def fetch_document(self, api_address: str, digest: str) -> bytes:
         path = routes.PEER_DOCUMENT.format(digest=digest)
-        data, _ = await self._request("GET", api_address, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
-        if len(data) > MAX_DOCUMENT:
+        reply = await self._request("GET", api_address, path, timeout=DOCUMENT_TIMEOUT, max_bytes=MAX_DOCUMENT)
+        if len(reply.body) > MAX_DOCUMENT:
             raise Unavailable("peer.large_document", address=api_address, most=MAX_DOCUMENT)
-        return data
+        return reply.body
 
     async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
-        body, _ = await self._request(
+        reply = await self._request(
             "GET",
             api_address,
             routes.PEER_PARTIAL.format(id=task_id),
             query={"attempt": str(attempt)},
             timeout=DESCRIBE_TIMEOUT,
-            max_bytes=peer_messages.MAX_PARTIAL,
+            max_bytes=MAX_PARTIAL,
         )
         try:
-            return await asyncio.to_thread(peer_messages.decode_partial, body)
+            return await asyncio.to_thread(decode_partial, reply.body)
         except AriaClusterError as error:
             raise Unavailable("peer.invalid_response", address=api_address, error=error.message) from None
 
     async def read_partial(
         self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
     ) -> bytes:
-        data, response = await self._request(
+        reply = await self._request(
             "GET",
             api_address,
             routes.PEER_PARTIAL_DATA.format(id=task_id),
@@ -321,21 +329,19 @@ class HttpPeerClient:
             timeout=BLOCK_TIMEOUT,
             max_bytes=length,
         )
-        digest = response.headers.get(routes.BLOCK_DIGEST, "")
-        if len(data) != length or await asyncio.to_thread(peer_messages.block_digest, data) != digest:
+        data, digest = reply.body, reply.headers.get(routes.BLOCK_DIGEST, "")
+        if len(data) != length or await asyncio.to_thread(block_digest, data) != digest:
             raise Unavailable("peer.damaged_block", path=file.path, address=api_address)
         return data
 
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["HttpReportStream"]:
-        if self._session is None:
-            raise Unavailable("node_error.stopping")
         try:
-            async with asyncio.timeout(STREAM_TIMEOUT):
-                socket = await self._session.ws_connect(
+            async with asyncio.timeout(STREAM_TIMEOUT_S):
+                socket = await self._require_session().ws_connect(
                     await self._url(api_address, routes.PEER_REPORTS),
-                    headers=self._credentials(api_address),
-                    heartbeat=HEARTBEAT,
+                    headers=self._auth_headers(api_address),
+                    heartbeat=HEARTBEAT_S,
                     max_msg_size=MAX_OVERVIEW,
                     timeout=STREAM_CLOSE_TIMEOUT,
                 )
@@ -343,30 +349,34 @@ class HttpPeerClient:
             code = error.headers.get(routes.PROBLEM_CODE) if error.headers else None
             refusal = by_code(code) if code else Unavailable
             raise refusal("peer.reports_refused", address=api_address, status=error.status) from None
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+        except _NETWORK_ERRORS as error:
             raise _no_answer(api_address, error) from None
         try:
             yield HttpReportStream(socket, api_address)
         finally:
             await socket.close()
 
+    def _require_session(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            raise Unavailable("node_error.stopping")
+        return self._session
+
     async def _url(self, api_address: str, target: str) -> URL:
         """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
-        host, port = await self._addresses.check(api_address)
+        host, port = await self._peer_addresses.check(api_address)
         path, _, query = target.partition("?")
         if ".." in unquote(path).split("/"):  # ids in the path come from the log
             raise ValueError("invalid path")
         authority = URL.build(scheme="http", host=host, port=port).raw_authority
         return URL.build(scheme="http", authority=authority, path=path, query_string=query, encoded=True)
 
-    def _credentials(self, api_address: str) -> dict[str, str]:
+    def _auth_headers(self, api_address: str) -> dict[str, str]:
         return {} if self.key is None else {routes.PEER_KEY: peer_token(self.key, api_address)}
 
     async def _post_json(
         self, api_address: str, path: str, content: msgspec.Struct, timeout: aiohttp.ClientTimeout
-    ) -> tuple[bytes, str]:
-        """Return the body and the IP address that answered."""
-        body, response = await self._request(
+    ) -> _Reply:
+        return await self._request(
             "POST",
             api_address,
             path,
@@ -375,8 +385,6 @@ class HttpPeerClient:
             timeout=timeout,
             max_bytes=MAX_JSON_BYTES,
         )
-        assert isinstance(response, _Response)
-        return body, response.source
 
     async def _request(
         self,
@@ -389,33 +397,29 @@ class HttpPeerClient:
         query: Mapping[str, str] | None = None,
         data: bytes | None = None,
         content_type: str = "application/octet-stream",
-    ) -> tuple[bytes, aiohttp.ClientResponse]:
-        """Return the body, cut one byte after `max_bytes`, and the response.
+    ) -> _Reply:
+        """Send a request. The body of the reply is cut one byte after `max_bytes`, so that the caller sees the excess.
 
         Raises the error that the other node answered, or `Unavailable` if it does not answer.
         """
-        if self._session is None:
-            raise Unavailable("node_error.stopping")
-        headers = self._credentials(api_address)
+        headers = self._auth_headers(api_address)
         if data is not None:
             headers["Content-Type"] = content_type
         try:
-            async with self._session.request(
+            async with self._require_session().request(
                 method,
                 await self._url(api_address, quote(path)),
                 params=query,
-                data=None
-                if data is None
-                else io.BytesIO(data),  # sent in chunks, so a large body does not block the loop
+                # aiohttp sends a file object in chunks, so a large body does not block the event loop.
+                data=None if data is None else io.BytesIO(data),
                 headers=headers,
                 timeout=timeout,
             ) as response:
                 if response.status != 200:
                     raise error_of_peer(response.status, await _read(response, MAX_ERROR_BYTES))
-                return await _read(response, max_bytes + 1), response
-        except AriaClusterError:
-            raise
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
+                assert isinstance(response, _Response)
+                return _Reply(await _read(response, max_bytes + 1), response.headers, response.source)
+        except _NETWORK_ERRORS as error:
             raise _no_answer(api_address, error) from None
 
 

@@ -1,4 +1,8 @@
-"""Messages between nodes outside the log: status reports, the leader's overview, and descriptions of partial downloads."""
+"""The format of what nodes send each other outside the log.
+
+Status reports, the leader's overview and the file list of a partial download are MessagePack. A token authenticates each
+request, and a digest protects each block of a partial download.
+"""
 
 import hashlib
 import hmac
@@ -10,7 +14,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import StatusReport
 from ariacluster_node.storage.interface import Partial
 
-Frame = TypeVar("Frame", bound=msgspec.Struct)
+Message = TypeVar("Message", bound=msgspec.Struct)
 
 MAX_REPORT = 4 * 1024 * 1024
 """Bytes of a report; enough for 30,000 downloads."""
@@ -48,31 +52,29 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_reports = msgspec.msgpack.Decoder(ReportFrame)
-_overviews = msgspec.msgpack.Decoder(Overview)
-_partials = msgspec.msgpack.Decoder(Partial)
+_report_decoder = msgspec.msgpack.Decoder(ReportFrame)
+_overview_decoder = msgspec.msgpack.Decoder(Overview)
+_partial_decoder = msgspec.msgpack.Decoder(Partial)
 
 
-def encode(frame: ReportFrame | Overview | Partial) -> bytes:
-    return _encoder.encode(frame)
+def encode(message: ReportFrame | Overview | Partial) -> bytes:
+    return _encoder.encode(message)
 
 
 def decode_report(data: bytes) -> ReportFrame:
-    """Raise `InvalidInput` if the frame is malformed."""
-    return _decode(_reports, data)
+    return _decode(_report_decoder, data)
 
 
 def decode_overview(data: bytes) -> Overview:
-    """Raise `InvalidInput` if the frame is malformed."""
-    return _decode(_overviews, data)
+    return _decode(_overview_decoder, data)
 
 
 def decode_partial(data: bytes) -> Partial:
+    return _decode(_partial_decoder, data)
+
+
+def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:
     """Raise `InvalidInput` if the data is malformed."""
-    return _decode(_partials, data)
-
-
-def _decode(decoder: "msgspec.msgpack.Decoder[Frame]", data: bytes) -> Frame:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError) as error:

@@ -31,6 +31,10 @@ UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED))
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
 
 
+MAX_LISTED_ORIGINS = 5
+"""Waiting servers listed one by one in the status."""
+
+
 class DrainProgress:
     """Tracks the partial downloads on each node that continue elsewhere. The first call reads the whole table; later ones
     use its changes."""
@@ -62,10 +66,6 @@ class DrainProgress:
 
 def _left_on(task: Task) -> str | None:
     return task.data_node if task.state in UNFINISHED and task.data_node != task.assigned_to else None
-
-
-MAX_LISTED_ORIGINS = 5
-"""Waiting servers listed one by one in the status."""
 
 
 class ClusterStatus:
@@ -104,8 +104,8 @@ class ClusterStatus:
         """Return a summary of the cluster and its problems."""
         table = self._replica.table
         nodes = self.nodes()
-        problems = [*self._problems(nodes), *self._holds()]
         online = [node for node in nodes if node.status != "offline"]
+        problems = [*self._cluster_problems(), *self._node_problems(online), *self._holds()]
         slots = sum(node.total_slots for node in online)
         used = sum(min(node.used_slots, node.total_slots) for node in online)
         minute = week_minute(self._clock.now(), table.settings.time_zone)
@@ -174,7 +174,7 @@ class ClusterStatus:
         status = self._replica.status
         return [NamedId(node, self._replica.table.name_of(node)) for node in (status.missing if status else ())]
 
-    def _problems(self, nodes: list[NodeResource]) -> list[str]:
+    def _cluster_problems(self) -> list[str]:
         problems = []
         if lost := self._replica.quorum_lost():
             problems.append(message("cluster.recover_hint", reason=lost))
@@ -183,26 +183,23 @@ class ClusterStatus:
         for cluster_nodes in self._cluster_merge.other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
             problems.append(message("cluster.other", id=cluster_nodes[0].cluster_id, nodes=names))
-        problems.extend(
+        return problems
+
+    def _node_problems(self, online: list[NodeResource]) -> list[str]:
+        problems = [
             message("cluster.node_problem", node=node.name, problem=node.problem_code or node.problem)
-            for node in nodes
-            if node.problem and node.status != "offline"
-        )
-        least = self._replica.table.settings.min_free
-        problems.extend(
-            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(least))
-            for node in nodes
-            if node.disk_total
-            and node.disk_free < least
-            and node.status != "offline"
-            and not node.problem
-            and not node.witness
-        )
+            for node in online
+            if node.problem
+        ]
+        min_free = self._replica.table.settings.min_free
+        problems += [
+            message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
+            for node in online
+            if node.disk_total and node.disk_free < min_free and not node.problem and not node.witness
+        ]
         wrong_clocks = self._clock.wrong_clocks(self._local_node.member.id)
-        for node in nodes:
-            if node.status != "offline" and (error := wrong_clocks.get(node.id)):
-                problems.append(describe_error(node.name, error))
-        versions = sorted({node.version for node in nodes if node.status != "offline"})
+        problems += [describe_error(node.name, ahead) for node in online if (ahead := wrong_clocks.get(node.id))]
+        versions = sorted({node.version for node in online})
         if len(versions) > 1:
             problems.append(message("cluster.versions", versions=versions))
         return problems

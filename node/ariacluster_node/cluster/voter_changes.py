@@ -13,9 +13,7 @@ from ariacluster_node.cluster.voter_selection import (
     RemoveVoter,
     TransferLeadership,
 )
-from ariacluster_node.state.commands import (
-    ReleaseVote,
-)
+from ariacluster_node.state.commands import ReleaseVote
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -23,14 +21,13 @@ from ariacluster_node.system.concurrency import WakeEvent, until_next
 
 log = structlog.get_logger()
 
-
-VOTER_INTERVAL = 1.0
+VOTER_INTERVAL_S = 1.0
 """Seconds between checks of the voters if nothing changes."""
 
-TAKEOVER_INTERVAL = 0.05
-"""The same while a new leader waits for its lease: a node that stops waits for it."""
+TAKEOVER_INTERVAL_S = 0.05
+"""Seconds between checks while a new leader waits for its lease. Short, because a stopping node waits for the result."""
 
-STEP_TIMEOUT = 5.0
+STEP_TIMEOUT_S = 5.0
 """Time limit for one voter change in seconds. The next check sees the result of a slower one."""
 
 RELEASE_TIMEOUT_S = 1.5
@@ -63,7 +60,7 @@ class VoterManager:
                 await self._apply_step(step)
             status = self._replica.status
             takes_over = status is not None and status.is_leader and not self._replica.is_active_leader
-            await self._wake.wait(TAKEOVER_INTERVAL if takes_over else until_next(VOTER_INTERVAL))
+            await self._wake.wait(TAKEOVER_INTERVAL_S if takes_over else until_next(VOTER_INTERVAL_S))
 
     async def release_vote(self) -> None:
         """Give up this node's vote when it stops, if there are two voters: the other one can then continue alone. This node
@@ -82,7 +79,7 @@ class VoterManager:
                 changed = WakeEvent()
                 self._replica.consensus.on_change(changed)
                 while me in self._replica.consensus.status().voters:
-                    await changed.wait(VOTER_INTERVAL)
+                    await changed.wait(VOTER_INTERVAL_S)
         except (AriaClusterError, TimeoutError) as error:
             log.info("vote not released", reason=str(error) or "the other node did not take over in time")
 
@@ -127,13 +124,13 @@ class VoterManager:
         try:
             match step:
                 case PromoteVoter(node, why):
-                    await consensus.add_voter(node, timeout=STEP_TIMEOUT)
+                    await consensus.add_voter(node, timeout=STEP_TIMEOUT_S)
                     log.info("voter added", node=self._replica.table.name_of(node), why=why)
                 case RemoveVoter(node, why):
-                    await consensus.remove_voter(node, timeout=STEP_TIMEOUT)
+                    await consensus.remove_voter(node, timeout=STEP_TIMEOUT_S)
                     log.info("voter removed", node=self._replica.table.name_of(node), why=why)
                 case TransferLeadership(why):
-                    await consensus.transfer(timeout=STEP_TIMEOUT)
+                    await consensus.transfer(timeout=STEP_TIMEOUT_S)
                     log.info("leadership transferred", why=why)
         except AriaClusterError as error:
             # A node left, or another change is in progress. The next check decides again.

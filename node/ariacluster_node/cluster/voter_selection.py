@@ -76,23 +76,20 @@ def next_voter_change(
     learner."""
     nodes = {s.node: s for s in peers}
     voters = [nodes[node] for node in sorted(nodes) if nodes[node].voter]
-    outsiders = [v for v in voters if not v.is_eligible]
+    ineligible = [v for v in voters if not v.is_eligible]
     wanted = voter_count(sum(s.is_eligible for s in nodes.values()))
-    if any(v.node == leader for v in outsiders) and any(_present(v, leader) for v in voters if v.is_eligible):
+    if any(v.node == leader for v in ineligible) and any(_is_reachable(v, leader) for v in voters if v.is_eligible):
         return TransferLeadership("it is shutting down" if nodes[leader].member else "it was removed from the cluster")
-    for outsider in reversed(outsiders):
-        replaced = not outsider.member or any(
-            v.is_eligible for v in voters
-        )  # if all are shutting down, keep their votes
-        if replaced and outsider.node != leader and _leaves_majority(outsider, voters, leader):
-            return RemoveVoter(
-                outsider.node, "it has shut down" if outsider.member else "it is not a member of the cluster"
-            )
+    for voter in reversed(ineligible):
+        # If all voters are shutting down, they keep their votes, or nobody could elect a leader after the restart.
+        is_removable = not voter.member or any(v.is_eligible for v in voters)
+        if is_removable and voter.node != leader and _leaves_majority(voter, voters, leader):
+            return RemoveVoter(voter.node, "it has shut down" if voter.member else "it is not a member of the cluster")
     eligible = [v for v in voters if v.is_eligible]
     if len(eligible) > wanted:
         return _surplus_voter(eligible, voters, leader, wanted)
     responsive = [v for v in eligible if v.silent_for < REPLACE_S or v.node == leader]
-    learners = [s for s in nodes.values() if s.is_eligible and not s.voter and _present(s, leader)]
+    learners = [s for s in nodes.values() if s.is_eligible and not s.voter and _is_reachable(s, leader)]
     # Only three voters survive a failure, so don't wait when there can be three.
     is_urgent = len(voters) < 3 <= len(eligible) + len(learners)
     ready = [s for s in learners if s.steady_for >= STABLE_S] or (learners if is_urgent else [])
@@ -109,10 +106,10 @@ def next_voter_change(
 def _surplus_voter(
     eligible: list[PeerStatus], voters: list[PeerStatus], leader: str, wanted: int
 ) -> RemoveVoter | None:
-    def usefulness(v: PeerStatus) -> tuple[bool, bool, bool, str]:
-        return v.silent_for >= REPLACE_S, not _present(v, leader), not v.witness, v.node
+    def removal_order(v: PeerStatus) -> tuple[bool, bool, bool, str]:
+        return v.silent_for >= REPLACE_S, not _is_reachable(v, leader), not v.witness, v.node
 
-    for v in sorted(eligible, key=usefulness, reverse=True):
+    for v in sorted(eligible, key=removal_order, reverse=True):
         if v.node != leader and _leaves_majority(v, voters, leader):
             why = f"there are {len(eligible)} voters instead of {wanted}"
             return RemoveVoter(
@@ -124,8 +121,8 @@ def _surplus_voter(
 def _leaves_majority(gone: PeerStatus, voters: Collection[PeerStatus], leader: str) -> bool:
     """Return whether the other voters would have a reachable majority without `gone`."""
     remaining = [v for v in voters if v.node != gone.node]
-    return 2 * sum(_present(v, leader) for v in remaining) > len(remaining)
+    return 2 * sum(_is_reachable(v, leader) for v in remaining) > len(remaining)
 
 
-def _present(v: PeerStatus, leader: str) -> bool:
+def _is_reachable(v: PeerStatus, leader: str) -> bool:
     return v.node == leader or (v.connected and v.silent_for < REACHABLE_S)

@@ -1,4 +1,4 @@
-"""Actions on single tasks: edit, pause, move, relink, remove. Responses include the caller's own changes."""
+"""Show, edit, pause, move, relink and remove single tasks. Responses include the caller's own changes."""
 
 from collections.abc import Iterable, Iterator
 from secrets import token_hex
@@ -6,7 +6,7 @@ from secrets import token_hex
 import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import Member, Progress
 from ariacluster.domain.origin_servers import allowed_connections
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.messages import message
@@ -17,7 +17,6 @@ from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions, placement
-from ariacluster_node.scheduler import placement as wait_reasons
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Submit
 from ariacluster_node.state.locations import holders_of, locations_of, size_of, stored_bytes
@@ -41,7 +40,7 @@ MOVE_ATTEMPTS = 3
 
 
 class TaskActions:
-    """Single tasks as API resources."""
+    """Changes single tasks, and returns them as API resources."""
 
     def __init__(
         self,
@@ -124,6 +123,19 @@ class TaskActions:
         ]
         return " ".join([f"Task {task.id} removed.", *sentences])
 
+    def find(self, task_id: str) -> Task:
+        """Return a task by its id or a unique prefix of it. Raises `TaskNotFound` or `Conflict`."""
+        tasks = self._replica.table.tasks
+        wanted = task_id.lower()
+        if (task := tasks.get(wanted)) is not None:
+            return task
+        found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
+        if len(found) > 1:
+            raise Conflict("refused.several_tasks", n=len(found), id=task_id)
+        if not found:
+            raise TaskNotFound("refused.no_task", id=task_id)
+        return found[0]
+
     def show(self, task_id: str) -> TaskResource:
         """Return the task as an API resource."""
         return self._resource(self.find(task_id), self._names(), self._candidates())
@@ -161,7 +173,7 @@ class TaskActions:
             if task.attempt == 0 and task.spec.not_before > now:
                 start = to_datetime(task.spec.not_before)
                 raise Conflict("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}")
-            if wait_reason := wait_reasons.origin_wait_reason(self._replica.table, task, now):
+            if wait_reason := placement.origin_wait_reason(self._replica.table, task, now):
                 raise Conflict(wait_reason)
 
     def _connections(self, task: Task) -> int:
@@ -176,38 +188,15 @@ class TaskActions:
     def _reachable(self, node: str | None) -> bool:
         return node in self._replica.table.members and self._node_status.view(node).online
 
-    def find(self, task_id: str) -> Task:
-        """Return a task by its id or a unique prefix of it. Raises `TaskNotFound` or `Conflict`."""
-        tasks = self._replica.table.tasks
-        wanted = task_id.lower()
-        if (task := tasks.get(wanted)) is not None:
-            return task
-        found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
-        if len(found) > 1:
-            raise Conflict("refused.several_tasks", n=len(found), id=task_id)
-        if not found:
-            raise TaskNotFound("refused.no_task", id=task_id)
-        return found[0]
-
     def _resource(self, task: Task, names: dict[str, str], candidates: list[placement.Candidate]) -> TaskResource:
-        reason = task.reason
-        if task.state is TaskState.PENDING:
-            now = self._clock.now()
-            wait_reason = wait_reasons.origin_wait_reason(self._replica.table, task, now)
-            reason = wait_reasons.explain(task, candidates, now, held=wait_reason)
-        elif (node := task.assigned_to) and (problem := next((c.problem for c in candidates if c.id == node), "")):
-            reason = message("waiting.node", problem=problem)
-        progress = self._node_status.progress(task.node, task.id)
-        if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
-            reason = stall_reason(60 * progress.stalled_for, progress.connections)
-        table = self._replica.table
+        table, progress = self._replica.table, self._node_status.progress(task.node, task.id)
+        reason = self._reason(task, progress, candidates)
         if task.state is not TaskState.COMPLETED:
             return task_resource(task, progress, names, self._copy_reason(task) or reason, table.settings)
         locations = self._locations(task)
+        reason = _unavailable(locations) or self._copy_progress(task) or reason
         resource = msgspec.structs.replace(
-            task_resource(
-                task, progress, names, _unavailable(locations) or self._copy_progress(task) or reason, table.settings
-            ),
+            task_resource(task, progress, names, reason, table.settings),
             locations=locations,
             stored_bytes=stored_bytes(task, table.members),
             delivering=copy_placement.is_in_progress(table, task, candidates),
@@ -215,6 +204,18 @@ class TaskActions:
         if locations and task.node not in names:
             return msgspec.structs.replace(resource, worker_id=locations[0].node.id, worker_name=locations[0].node.name)
         return resource
+
+    def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
+        """Say why a task waits or stalls; otherwise, return the reason in the log."""
+        if task.state is TaskState.PENDING:
+            now = self._clock.now()
+            held = placement.origin_wait_reason(self._replica.table, task, now)
+            return placement.explain(task, candidates, now, held=held)
+        if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
+            return stall_reason(60 * progress.stalled_for, progress.connections)
+        if (node := task.assigned_to) and (problem := next((c.problem for c in candidates if c.id == node), "")):
+            return message("waiting.node", problem=problem)
+        return task.reason
 
     def _locations(self, task: Task) -> list[LocationResource]:
         holders, now = holders_of(task, self._replica.table.members), self._clock.now()

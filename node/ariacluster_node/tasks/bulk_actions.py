@@ -16,15 +16,12 @@ from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry
 from ariacluster_node.state.locations import stored_bytes
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
-from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
 COMMANDS: dict[str, Callable[[str], Pause | Resume | Retry | Cancel | Remove]] = {
-    "pause": Pause,
-    "resume": Resume,
-    "retry": Retry,
-    "cancel": Cancel,
+    **ACTIONS,
     "remove": Remove,
     "delete": partial(Remove, data=True),
 }
@@ -62,12 +59,9 @@ class BulkActions:
             selector = self._task_query.parse_filter(request.matching)
         except NotFound as error:
             raise InvalidInput(error.message, field="matching.node") from None
-        if selector.plain and not selector.states:
-            raise InvalidInput(
-                "request.no_filter",
-                field="matching",
-            )
-        run = self._each(request) if request.action not in COMMANDS else partial(self._propose, request.action)
+        if selector.selects_all:
+            raise InvalidInput("request.no_filter", field="matching")
+        run = partial(self._propose, request.action) if request.action in COMMANDS else self._one_by_one(request)
         done: list[str] = []
         refused: list[BatchItem] = []
         refused_count = 0
@@ -94,7 +88,7 @@ class BulkActions:
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         return [by_code(one.code)(one.detail) if isinstance(one, Refusal) else None for one in outcomes]
 
-    def _each(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
+    def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
         """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""
         change: Callable[[str], Awaitable[object]]
         if request.action in ("move", "copy"):

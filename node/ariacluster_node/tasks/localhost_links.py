@@ -73,8 +73,8 @@ class LocalhostLinks:
         return ()
 
     async def permit(self, submits: Sequence[Submit]) -> list[Submit]:
-        """Durably permit the owner's new tasks whose links lead to this machine. Return all tasks; those are tied to this
-        node, because their links lead to another machine elsewhere."""
+        """Durably permit the owner's new tasks whose links lead to this machine. Return all tasks. The permitted ones are
+        pinned to this node, because on any other node their links would lead to that node's machine."""
         origins = {
             submit.task: origins_of(submit.spec)
             for submit in submits

@@ -2,10 +2,10 @@
 
 Following the pages shows no task twice and skips none that existed throughout. In order of submission, the cursor is a
 position that is valid on every node. Other orders change while the client reads, so this node keeps a snapshot of the
-order; the rows on a page are always current.
+order; the tasks on a page are always current.
 
 The indexes for sorting and searching are built on first use, follow the changes of the state, and are dropped when unused.
-They identify a task by its sequence number, which never changes. Long operations run in small parts, so that they don't
+They identify a task by its sequence number, which never changes. Long operations run in small chunks, so that they don't
 block the event loop.
 """
 
@@ -37,13 +37,28 @@ from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
 
 CHUNK_SIZE = 500
-"""Rows indexed before the event loop continues with other work: about 3 ms."""
+"""Tasks indexed before the event loop continues with other work: about 3 ms."""
 
-PART = 8_192
+SCAN_CHUNK_SIZE = 8_192
 """Sequence numbers processed before the event loop continues with other work: 1 to 3 ms."""
 
 KEEP_S = 600.0
 """Seconds to keep an unused index: it takes about 20 MB with 100,000 tasks and slows down each change a little."""
+
+MAX_SNAPSHOTS = 32
+"""Snapshots kept at a time: 0.8 MB each with 100,000 tasks."""
+
+SNAPSHOT_S = 600.0
+"""Seconds a client may take between two pages."""
+
+CACHE_SIZE = 4
+"""Recent query results kept, for clients that page by offset and repeat the same query."""
+
+CACHE_S = 1.0
+"""Seconds a result sorted by speed or progress is reused, although every status report changes it."""
+
+MAX_WORDS = 50
+"""Different words of a search. Each takes a pass over all tasks."""
 
 T = TypeVar("T")
 
@@ -52,44 +67,332 @@ Key = tuple[str, int] | tuple[int, int]
 K = TypeVar("K", bound=Key)
 
 
-def _name(task: Task) -> Key:
+class FileSelector(NamedTuple):
+    """Conditions on the files of a completed task. `nodes`: ids, one of which must have stored them."""
+
+    type: str
+    min_size: int
+    nodes: frozenset[str]
+
+    def fits(self, task: Task) -> bool:
+        return (
+            task.result is not None
+            and task.result.total_bytes >= self.min_size
+            and (not self.type or file_type(task) == self.type)
+            and (not self.nodes or any(place.node in self.nodes for place in locations_of(task)))
+        )
+
+
+class TaskSelector(NamedTuple):
+    """Conditions that a task must all meet. `node` is an id, `q` has case-folded words; a tag with the value None matches any
+    value."""
+
+    ids: frozenset[str] = frozenset()
+    states: frozenset[TaskState] = frozenset()
+    node: str | None = None
+    tags: frozenset[tuple[str, str | None]] = frozenset()
+    q: str = ""
+    files: FileSelector | None = None
+
+    @property
+    def by_state_only(self) -> bool:
+        """Whether it has no condition except `states`, which the state's own indexes can answer."""
+        return not (self.ids or self.node or self.tags or self.q or self.files)
+
+    @property
+    def selects_all(self) -> bool:
+        return self.by_state_only and not self.states
+
+    def fits(self, task: Task) -> bool:
+        """Return whether the task meets all conditions except `q`."""
+        return (
+            (not self.states or task.state in self.states)
+            and (self.node is None or task.node == self.node)
+            and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
+            and (self.files is None or self.files.fits(task))
+            and (not self.ids or task.id in self.ids)
+        )
+
+
+class Page(NamedTuple):
+    """`total` is the number of matching tasks. `cursor` leads to the next page; None if this is the last."""
+
+    tasks: list[TaskResource]
+    total: int
+    cursor: str | None
+
+
+class ListSnapshot(NamedTuple):
+    """The order of a list when the client requested its first page."""
+
+    selector: TaskSelector
+    sort: str
+    seqs: "array[int]"
+
+
+class CachedResult(NamedTuple):
+    """The matching tasks in order, for a version of the table and a time (s)."""
+
+    version: int
+    at: float
+    seqs: "array[int]"
+
+
+class TaskQuery:
+    """Answers `GET /tasks` and selects tasks by filter."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        task_actions: TaskActions,
+        node_actions: NodeActions,
+        task_index: "TaskIndex",
+        clock: Clock,
+    ) -> None:
+        self._replica = replica
+        self._task_actions = task_actions
+        self._node_actions = node_actions
+        self._task_index = task_index
+        self._clock = clock
+        self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
+        self._cache: dict[tuple[TaskSelector, str], CachedResult] = {}
+
+    def parse_filter(self, request: TaskFilter) -> TaskSelector:
+        """Parse a filter. Raises `InvalidInput` for unknown values."""
+        return TaskSelector(
+            ids=frozenset(one.lower() for one in request.ids),
+            states=frozenset(map(_parse_state, request.state)),
+            node=self._node_actions.find(request.node).id if request.node is not None else None,
+            tags=frozenset(map(_parse_tag, request.tag)),
+            q=_parse_words(request.q),
+            files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
+        )
+
+    def _file_selector(self, request: TaskFilter) -> FileSelector:
+        if request.file_type not in ("", *FILE_TYPES):
+            raise InvalidInput(
+                "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
+            )
+        node = self._node_actions.find(request.stored_on) if request.stored_on else None
+        nodes = frozenset(one.id for one in self._replica.table.members.values() if node and one.shares_folder(node))
+        return FileSelector(request.file_type, request.min_size, nodes)
+
+    async def matching(self, selector: TaskSelector) -> list[str]:
+        """Return the ids of all matching tasks in order of submission."""
+        order = self._replica.table.order
+        return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
+
+    async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
+        """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
+        fewer if they exceed the budget of a response.
+
+        `sort` is one of `routes.SORTS`, reversed by a leading `-`. Raises `InvalidInput` for an unknown order or
+        cursor, `Conflict` for an expired cursor.
+        """
+        name = sort.removeprefix("-")
+        if name not in SORTS:
+            raise InvalidInput("request.order", name=repr(sort), valid=", ".join(SORTS), field="sort")
+        if cursor is not None and offset:
+            raise InvalidInput("request.cursor_or_offset", field="offset")
+        if name == "created":
+            return await self._page_by_seq(selector, sort, _parse_cursor(cursor), offset, limit)
+        if cursor is not None:
+            token, _, at = cursor.partition(".")
+            return self._next_page(selector, sort, token, _parse_cursor(at) or 0, limit)
+        seqs = await self._seqs(selector, sort)
+        tasks, covered = self._read_page(selector, seqs[offset:], limit)
+        if offset + covered >= len(seqs):
+            return Page(tasks, len(seqs), None)
+        token = self._store_snapshot(ListSnapshot(selector, sort, seqs))
+        return Page(tasks, len(seqs), f"{token}.{offset + covered}")
+
+    # -- order of submission ------------------------------------------------------------------------------------
+
+    async def _page_by_seq(
+        self, selector: TaskSelector, sort: str, cursor: int | None, offset: int, limit: int
+    ) -> Page:
+        backwards = sort.startswith("-")
+        table = self._replica.table
+        seqs: Sequence[int]
+        if selector.by_state_only and len(selector.states) < 2:
+            seqs = next((table.by_state[state] for state in selector.states), table.order).keys()
+        else:
+            seqs = await self._seqs(selector, "created")
+        total = len(seqs)
+        if backwards:
+            end = total if cursor is None else bisect_left(seqs, cursor)
+            end = max(0, end - offset)
+            chosen = list(seqs[max(0, end - limit) : end])[::-1]
+            more = end > limit
+        else:
+            start = offset if cursor is None else bisect_right(seqs, cursor)
+            chosen = list(seqs[start : start + limit])
+            more = total > start + limit
+        tasks, covered = self._read_page(selector, chosen, limit)
+        return Page(tasks, total, str(chosen[covered - 1]) if covered and (more or covered < len(chosen)) else None)
+
+    # -- other orders -------------------------------------------------------------------------------------------
+
+    def _store_snapshot(self, snapshot: ListSnapshot) -> str:
+        """Store a snapshot of the list. Return its token."""
+        now = self._clock.monotonic()
+        for old in [token for token, (_, used_at) in self._snapshots.items() if now - used_at > SNAPSHOT_S]:
+            del self._snapshots[old]
+        while len(self._snapshots) >= MAX_SNAPSHOTS:
+            del self._snapshots[min(self._snapshots, key=lambda token: self._snapshots[token][1])]
+        token = secrets.token_hex(6)
+        self._snapshots[token] = (snapshot, now)
+        return token
+
+    def _next_page(self, selector: TaskSelector, sort: str, token: str, at: int, limit: int) -> Page:
+        snapshot, used_at = self._snapshots.get(token, (None, 0.0))
+        now = self._clock.monotonic()
+        if snapshot is None or now - used_at > SNAPSHOT_S:
+            raise Conflict("request.cursor_expired", field="cursor")
+        if (snapshot.selector, snapshot.sort) != (selector, sort):
+            raise InvalidInput("request.cursor_query", field="cursor")
+        self._snapshots[token] = (snapshot, now)
+        tasks, covered = self._read_page(selector, snapshot.seqs[at:], limit)
+        return Page(tasks, len(snapshot.seqs), f"{token}.{at + covered}" if at + covered < len(snapshot.seqs) else None)
+
+    def _read_page(self, selector: TaskSelector, seqs: Sequence[int], limit: int) -> tuple[list[TaskResource], int]:
+        """Return the tasks of a page, and how many of `seqs` it covers. Later tasks take the place of those that are gone or no
+        longer match."""
+        table = self._replica.table
+        tasks = ((place, table.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := table.order.get(seq)))
+        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
+        resources = fitting(self._task_actions.resources(chosen.values()))
+        is_full = len(resources) < len(chosen) or len(resources) == limit
+        return resources, list(chosen)[len(resources) - 1] + 1 if is_full else len(seqs)
+
+    # -- selection ----------------------------------------------------------------------------------------------
+
+    async def _seqs(self, selector: TaskSelector, sort: str) -> "array[int]":
+        """Return the sequence numbers of all matching tasks in order. Snapshots share the result, so it must not be
+        modified."""
+        if selector.ids and sort == "created":
+            tasks = self._replica.table.tasks
+            chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) is not None}
+            return array("Q", await self._filter(selector, sorted(chosen)))
+        cache_key, now = (selector, sort), self._clock.monotonic()
+        cached = self._cache.get(cache_key)
+        is_volatile = sort.removeprefix("-") in ("speed", "progress")
+        if cached and cached.version == self._task_index.version and not (is_volatile and now - cached.at > CACHE_S):
+            return cached.seqs
+        version = self._task_index.version
+        if sort == "created" and selector.states:
+            by_state = self._replica.table.by_state
+            seqs = sorted(seq for state in selector.states for seq in by_state[state])
+        else:
+            seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
+        if sort.startswith("-"):
+            seqs.reverse()
+        found = array("Q", await self._filter(selector, seqs))
+        self._cache.pop(cache_key, None)
+        while len(self._cache) >= CACHE_SIZE:
+            del self._cache[next(iter(self._cache))]
+        self._cache[cache_key] = CachedResult(version, now, found)
+        return found
+
+    async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
+        """Return the matching tasks. Works in chunks, as each condition takes about 10 ms for 100,000 tasks, which would
+        block the event loop."""
+        if selector.selects_all:
+            return seqs
+        texts = await self._task_index.search_texts() if selector.q else {}
+        found: list[int] = []
+        for chunk in _chunks(seqs, SCAN_CHUNK_SIZE):
+            found += self._filter_chunk(selector, chunk, texts)
+            await asyncio.sleep(0)
+        return found
+
+    def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
+        table = self._replica.table
+        order, by_id = table.order, table.tasks
+        for word in selector.q.split():  # a pass per word is much faster than `all` per task
+            chunk = [seq for seq in chunk if word in texts.get(seq, "")]
+        if not (selector.states or selector.node or selector.tags or selector.ids or selector.files):
+            return chunk
+        tasks = [by_id[task_id] for seq in chunk if (task_id := order.get(seq))]
+        if selector.states:
+            tasks = [task for task in tasks if task.state in selector.states]
+        if selector.node:
+            tasks = [task for task in tasks if task.node == selector.node]
+        return [
+            task.seq for task in tasks if not (selector.tags or selector.ids or selector.files) or selector.fits(task)
+        ]
+
+
+def _parse_state(state: str) -> TaskState:
+    try:
+        return TaskState(state)
+    except ValueError:
+        valid = ", ".join(TaskState)
+        raise InvalidInput("request.state", name=repr(state), valid=valid, field="state") from None
+
+
+def _parse_words(text: str) -> str:
+    """Return each word of a search once, case-folded."""
+    words = dict.fromkeys(text.casefold().split())
+    if len(words) > MAX_WORDS:
+        raise InvalidInput("request.many_words", most=MAX_WORDS, field="q")
+    return " ".join(words)
+
+
+def _parse_tag(text: str) -> tuple[str, str | None]:
+    key, separator, value = text.partition("=")
+    return key, value if separator else None
+
+
+def _parse_cursor(cursor: str | None) -> int | None:
+    if cursor is None:
+        return None
+    if not (cursor.isascii() and cursor.isdigit() and len(cursor) < 19):
+        raise InvalidInput("request.cursor", field="cursor")
+    return int(cursor)
+
+
+# -- indexes ------------------------------------------------------------------------------------------------------
+
+
+def _name_key(task: Task) -> Key:
     return (name_of(task).casefold(), task.seq)
 
 
-def _size(task: Task) -> Key:
+def _size_key(task: Task) -> Key:
     return (task.result.total_bytes if task.result else task.size, task.seq)
 
 
-def _priority(task: Task) -> Key:
+def _priority_key(task: Task) -> Key:
     return (int(task.spec.priority), task.seq)
 
 
-def _updated(task: Task) -> Key:
+def _updated_key(task: Task) -> Key:
     return (task.updated_at, task.seq)
 
 
-def _node(task: Task) -> Key:
-    return _grouped("" if task.state is TaskState.PENDING else task.node or "", task)
+def _node_key(task: Task) -> Key:
+    return _group_key("" if task.state is TaskState.PENDING else task.node or "", task)
 
 
-def _tag(task: Task) -> Key:
-    return _grouped(",".join(f"{key}={value}" for key, value in sorted(task.spec.tags.items())), task)
+def _tag_key(task: Task) -> Key:
+    return _group_key(",".join(f"{key}={value}" for key, value in sorted(task.spec.tags.items())), task)
 
 
-def _grouped(group: str, task: Task) -> Key:
+def _group_key(group: str, task: Task) -> Key:
     """Tasks without a group come last; in each group, the running ones come first."""
     return (f"{not group:d}{group}\0{task.state is not TaskState.DOWNLOADING:d}", task.seq)
 
 
-KEYS: dict[str, Callable[[Task], Key]] = {
-    "name": _name,
-    "size": _size,
-    "priority": _priority,
-    "updated": _updated,
-    "node": _node,
-    "tag": _tag,
+SORT_KEYS: dict[str, Callable[[Task], Key]] = {
+    "name": _name_key,
+    "size": _size_key,
+    "priority": _priority_key,
+    "updated": _updated_key,
+    "node": _node_key,
+    "tag": _tag_key,
 }
-"""Sort keys that depend on the row alone, so that a change of the row gives both its old and its new position."""
+"""Sort keys that depend on the task alone, so that a change of the task gives both its old and its new position."""
 
 
 def search_text(task: Task) -> str:
@@ -99,7 +402,7 @@ def search_text(task: Task) -> str:
 
 
 class LazyIndex:
-    """An index over all rows that follows changes. Rows that change while it is being built and haven't been read yet
+    """An index over all tasks that follows changes. Tasks that change while it is being built and haven't been read yet
     are read later in their current version."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
@@ -130,8 +433,8 @@ class LazyIndex:
 
     async def _build(self) -> None:
         generation, table = self._generation, self._replica.table
-        for part in parts(list(table.order), CHUNK_SIZE):
-            for seq in part:
+        for chunk in _chunks(list(table.order), CHUNK_SIZE):
+            for seq in chunk:
                 if (task_id := table.order.get(seq)) is not None:
                     self.read(table.tasks[task_id])
             await asyncio.sleep(0)
@@ -145,7 +448,7 @@ class LazyIndex:
         self.clear()
 
     def read(self, task: Task) -> None:
-        """Add a row unless the index has it."""
+        """Add a task unless the index has it."""
         raise NotImplementedError
 
     def change(self, change: Change) -> None:
@@ -193,14 +496,14 @@ class SortIndex(LazyIndex, Generic[K]):
     async def seqs(self) -> list[int]:
         await self.ready()
         found: list[int] = []
-        for part in parts(list(self._sorted), PART):
-            found += [seq for _, seq in part]
+        for chunk in _chunks(list(self._sorted), SCAN_CHUNK_SIZE):
+            found += [seq for _, seq in chunk]
             await asyncio.sleep(0)
         return found
 
 
 class SearchIndex(LazyIndex):
-    """The search text of every row by sequence number."""
+    """The search text of every task by sequence number."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:
         super().__init__(replica, clock)
@@ -227,14 +530,14 @@ class TaskIndex:
     def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
-        self._orders = {name: SortIndex(replica, clock, key) for name, key in KEYS.items()}
+        self._orders = {name: SortIndex(replica, clock, key) for name, key in SORT_KEYS.items()}
         self._search = SearchIndex(replica, clock)
         self.version = 0
         """Increases with every change of the table."""
         replica.watch(self._on_applied)
 
     async def sorted_by(self, sort: str) -> list[int]:
-        """Return all rows sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
+        """Return all sequence numbers sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
         table = self._replica.table
         match sort:
             case "created":
@@ -255,7 +558,7 @@ class TaskIndex:
         return await self._orders[sort].seqs()
 
     async def search_texts(self) -> dict[int, str]:
-        """Return the search texts by sequence number. The dict follows the table while it is read, so a row may be
+        """Return the search texts by sequence number. The dict follows the table while it is read, so a task may be
         missing."""
         await self._search.ready()
         return self._search.by_seq
@@ -274,11 +577,11 @@ class TaskIndex:
         }
 
     async def _sorted_by_value(self, values: dict[int, int] | dict[int, float], last: Sequence[int]) -> list[int]:
-        """Return the rows without a value, then those with one sorted by it, then `last`."""
+        """Return the tasks without a value, then those with one sorted by it, then `last`."""
         excluded = values.keys() | set(last)
         found: list[int] = []
-        for part in parts(list(self._replica.table.order), PART):
-            found += [seq for seq in part if seq not in excluded]
+        for chunk in _chunks(list(self._replica.table.order), SCAN_CHUNK_SIZE):
+            found += [seq for seq in chunk if seq not in excluded]
             await asyncio.sleep(0)
         return [*found, *sorted(values, key=lambda seq: (values[seq], seq)), *last]
 
@@ -289,309 +592,6 @@ class TaskIndex:
             order.follow(applied)
 
 
-def parts(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     for start in range(0, len(items), size):
         yield items[start : start + size]
-
-
-MAX_SNAPSHOTS = 32
-"""Snapshots kept at a time: 0.8 MB each with 100,000 tasks."""
-
-SNAPSHOT_S = 600.0
-"""Seconds a client may take between two pages."""
-
-CACHE_SIZE = 4
-"""Recent query results kept, for clients that page by offset and repeat the same query."""
-
-CACHE_S = 1.0
-"""Seconds a result sorted by speed or progress is reused, although every status report changes it."""
-
-MAX_WORDS = 50
-"""Different words of a search. Each takes a pass over all tasks."""
-
-
-class FileSelector(NamedTuple):
-    """Conditions on the files of a completed task. `nodes`: ids, one of which must have stored them."""
-
-    type: str
-    min_size: int
-    nodes: frozenset[str]
-
-    def fits(self, task: Task) -> bool:
-        return (
-            task.result is not None
-            and task.result.total_bytes >= self.min_size
-            and (not self.type or file_type(task) == self.type)
-            and (not self.nodes or any(place.node in self.nodes for place in locations_of(task)))
-        )
-
-
-class TaskSelector(NamedTuple):
-    """Conditions that a task must all meet. `node` is an id, `q` has case-folded words; a tag with the value None matches any
-    value."""
-
-    ids: frozenset[str] = frozenset()
-    states: frozenset[TaskState] = frozenset()
-    node: str | None = None
-    tags: frozenset[tuple[str, str | None]] = frozenset()
-    q: str = ""
-    files: FileSelector | None = None
-
-    @property
-    def plain(self) -> bool:
-        """Whether the state indexes answer the query alone."""
-        return not (self.ids or self.node or self.tags or self.q or self.files)
-
-    def fits(self, task: Task) -> bool:
-        """Return whether the task meets all conditions except `q`."""
-        return (
-            (not self.states or task.state in self.states)
-            and (self.node is None or task.node == self.node)
-            and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
-            and (self.files is None or self.files.fits(task))
-            and (not self.ids or task.id in self.ids)
-        )
-
-
-class Page(NamedTuple):
-    """`total` is the number of matching tasks. `cursor` leads to the next page; None if this is the last."""
-
-    tasks: list[TaskResource]
-    total: int
-    cursor: str | None
-
-
-class ListSnapshot(NamedTuple):
-    """The order of a list when the client requested its first page."""
-
-    selector: TaskSelector
-    sort: str
-    seqs: "array[int]"
-    total: int
-
-
-class CachedResult(NamedTuple):
-    """The matching tasks in order, for a version of the table and a time (s)."""
-
-    version: int
-    at: float
-    seqs: "array[int]"
-
-
-class TaskQuery:
-    """Answers `GET /tasks` and selects tasks by filter."""
-
-    def __init__(
-        self,
-        replica: Replica,
-        task_actions: TaskActions,
-        node_actions: NodeActions,
-        task_index: TaskIndex,
-        clock: Clock,
-    ) -> None:
-        self._replica = replica
-        self._task_actions = task_actions
-        self._node_actions = node_actions
-        self._task_index = task_index
-        self._clock = clock
-        self._snapshots: dict[str, tuple[ListSnapshot, float]] = {}
-        self._cache: dict[tuple[TaskSelector, str], CachedResult] = {}
-
-    def parse_filter(self, request: TaskFilter) -> TaskSelector:
-        """Parse a filter. Raises `InvalidInput` for unknown values."""
-        return TaskSelector(
-            ids=frozenset(one.lower() for one in request.ids),
-            states=frozenset(map(_state, request.state)),
-            node=self._node_actions.find(request.node).id if request.node is not None else None,
-            tags=frozenset(map(_parse_tag, request.tag)),
-            q=_words(request.q),
-            files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
-        )
-
-    def _file_selector(self, request: TaskFilter) -> FileSelector:
-        if request.file_type not in ("", *FILE_TYPES):
-            raise InvalidInput(
-                "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
-            )
-        node = self._node_actions.find(request.stored_on) if request.stored_on else None
-        nodes = frozenset(one.id for one in self._replica.table.members.values() if node and one.shares_folder(node))
-        return FileSelector(request.file_type, request.min_size, nodes)
-
-    async def matching(self, selector: TaskSelector) -> list[str]:
-        """Return the ids of all matching tasks in order of submission."""
-        order = self._replica.table.order
-        return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
-
-    async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
-        """Return a page of at most `limit` tasks, from `cursor` (of the previous page) or after the first `offset`. It has
-        fewer if they exceed the budget of a response.
-
-        `sort` is one of `routes.SORTS`, reversed by a leading `-`. Raises `InvalidInput` for an unknown order or
-        cursor, `Conflict` for an expired cursor.
-        """
-        name = sort.removeprefix("-")
-        if name not in SORTS:
-            raise InvalidInput("request.order", name=repr(sort), valid=", ".join(SORTS), field="sort")
-        if cursor is not None and offset:
-            raise InvalidInput("request.cursor_or_offset", field="offset")
-        if name == "created":
-            return await self._page_by_seq(selector, sort, _number(cursor), offset, limit)
-        if cursor is not None:
-            token, _, at = cursor.partition(".")
-            return self._next_page(selector, sort, token, _number(at) or 0, limit)
-        seqs = await self._seqs(selector, sort)
-        rows, used = self._rows(selector, seqs[offset:], limit)
-        if offset + used >= len(seqs):
-            return Page(rows, len(seqs), None)
-        token = self._store_snapshot(ListSnapshot(selector, sort, seqs, len(seqs)))
-        return Page(rows, len(seqs), f"{token}.{offset + used}")
-
-    # -- order of submission ------------------------------------------------------------------------------------
-
-    async def _page_by_seq(
-        self, selector: TaskSelector, sort: str, cursor: int | None, offset: int, limit: int
-    ) -> Page:
-        backwards = sort.startswith("-")
-        table = self._replica.table
-        index = next((table.by_state[s] for s in selector.states), None) if len(selector.states) == 1 else table.order
-        seqs: Sequence[int]
-        if selector.plain and index is not None and len(selector.states) < 2:
-            seqs = index.keys()
-        else:
-            seqs = await self._seqs(selector, "created")
-        total = len(seqs)
-        if backwards:
-            end = total if cursor is None else bisect_left(seqs, cursor)
-            end = max(0, end - offset)
-            chosen = list(seqs[max(0, end - limit) : end])[::-1]
-            more = end > limit
-        else:
-            start = offset if cursor is None else bisect_right(seqs, cursor)
-            chosen = list(seqs[start : start + limit])
-            more = total > start + limit
-        rows, used = self._rows(selector, chosen, limit)
-        return Page(rows, total, str(chosen[used - 1]) if used and (more or used < len(chosen)) else None)
-
-    # -- other orders -------------------------------------------------------------------------------------------
-
-    def _store_snapshot(self, snapshot: ListSnapshot) -> str:
-        """Store a snapshot of the list. Return its token."""
-        now = self._clock.monotonic()
-        for old in [token for token, (_, used) in self._snapshots.items() if now - used > SNAPSHOT_S]:
-            del self._snapshots[old]
-        while len(self._snapshots) >= MAX_SNAPSHOTS:
-            del self._snapshots[min(self._snapshots, key=lambda token: self._snapshots[token][1])]
-        token = secrets.token_hex(6)
-        self._snapshots[token] = (snapshot, now)
-        return token
-
-    def _next_page(self, selector: TaskSelector, sort: str, token: str, at: int, limit: int) -> Page:
-        snapshot, used = self._snapshots.get(token, (None, 0.0))
-        now = self._clock.monotonic()
-        if snapshot is None or now - used > SNAPSHOT_S:
-            raise Conflict(
-                "request.cursor_expired",
-                field="cursor",
-            )
-        if (snapshot.selector, snapshot.sort) != (selector, sort):
-            raise InvalidInput("request.cursor_query", field="cursor")
-        self._snapshots[token] = (snapshot, now)
-        rows, used = self._rows(selector, snapshot.seqs[at:], limit)
-        return Page(rows, snapshot.total, f"{token}.{at + used}" if at + used < len(snapshot.seqs) else None)
-
-    def _rows(self, selector: TaskSelector, seqs: Sequence[int], limit: int) -> tuple[list[TaskResource], int]:
-        """Return the rows of a page, and how many of `seqs` it covers. Later tasks take the place of those that are gone or no
-        longer match."""
-        table = self._replica.table
-        tasks = ((place, table.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := table.order.get(seq)))
-        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
-        rows = fitting(self._task_actions.resources(chosen.values()))
-        is_full = len(rows) < len(chosen) or len(rows) == limit
-        return rows, list(chosen)[len(rows) - 1] + 1 if is_full else len(seqs)
-
-    # -- selection ----------------------------------------------------------------------------------------------
-
-    async def _seqs(self, selector: TaskSelector, sort: str) -> "array[int]":
-        """Return the sequence numbers of all matching tasks in order. Snapshots share the result, so it must not be
-        modified."""
-        if selector.ids:
-            tasks = self._replica.table.tasks
-            chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) is not None}
-            if sort == "created":
-                return array("Q", await self._filter(selector, sorted(chosen)))
-        cache_key, now = (selector, sort), self._clock.monotonic()
-        cached = self._cache.get(cache_key)
-        is_volatile = sort.removeprefix("-") in ("speed", "progress")
-        if cached and cached.version == self._task_index.version and not (is_volatile and now - cached.at > CACHE_S):
-            return cached.seqs
-        version = self._task_index.version
-        if sort == "created" and selector.states:
-            by_state = self._replica.table.by_state
-            seqs = sorted(seq for state in selector.states for seq in by_state[state])
-        else:
-            seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
-        if sort.startswith("-"):
-            seqs.reverse()
-        found = array("Q", await self._filter(selector, seqs))
-        self._cache.pop(cache_key, None)
-        while len(self._cache) >= CACHE_SIZE:
-            del self._cache[next(iter(self._cache))]
-        self._cache[cache_key] = CachedResult(version, now, found)
-        return found
-
-    async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
-        """Return the matching tasks. Works in parts, as each condition takes about 10 ms for 100,000 rows, which would
-        block the event loop."""
-        if selector.plain and not selector.states:
-            return seqs
-        texts = await self._task_index.search_texts() if selector.q else {}
-        found: list[int] = []
-        for part in parts(seqs, PART):
-            found += self._filter_part(selector, part, texts)
-            await asyncio.sleep(0)
-        return found
-
-    def _filter_part(self, selector: TaskSelector, part: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
-        table = self._replica.table
-        order, tasks = table.order, table.tasks
-        for word in selector.q.split():  # a pass per word is much faster than `all` per task
-            part = [seq for seq in part if word in texts.get(seq, "")]
-        if not (selector.states or selector.node or selector.tags or selector.ids or selector.files):
-            return part
-        rows = [tasks[task_id] for seq in part if (task_id := order.get(seq))]
-        if selector.states:
-            rows = [task for task in rows if task.state in selector.states]
-        if selector.node:
-            rows = [task for task in rows if task.node == selector.node]
-        return [
-            task.seq for task in rows if not (selector.tags or selector.ids or selector.files) or selector.fits(task)
-        ]
-
-
-def _state(state: str) -> TaskState:
-    try:
-        return TaskState(state)
-    except ValueError:
-        valid = ", ".join(TaskState)
-        raise InvalidInput("request.state", name=repr(state), valid=valid, field="state") from None
-
-
-def _words(text: str) -> str:
-    """Return each word of a search once, case-folded."""
-    words = dict.fromkeys(text.casefold().split())
-    if len(words) > MAX_WORDS:
-        raise InvalidInput("request.many_words", most=MAX_WORDS, field="q")
-    return " ".join(words)
-
-
-def _parse_tag(text: str) -> tuple[str, str | None]:
-    key, separator, value = text.partition("=")
-    return key, value if separator else None
-
-
-def _number(cursor: str | None) -> int | None:
-    if cursor is None:
-        return None
-    if not (cursor.isascii() and cursor.isdigit() and len(cursor) < 19):
-        raise InvalidInput("request.cursor", field="cursor")
-    return int(cursor)

@@ -55,7 +55,7 @@ MAX_REQUEST_BYTES = 16 * 1024 * 1024
 """Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
 
 MAX_EXPANDED_BYTES = 2 * MAX_REQUEST_BYTES
-"""Limit of a request if what it says about all its tasks were repeated for each: the size of the largest batch."""
+"""Limit of a request after its shared values are copied into each task. It equals the size of the largest batch."""
 
 SHORT_ITEM_BYTES = 256
 """Size of a task's result without explanations, at most."""
@@ -69,11 +69,14 @@ PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
 COPY_PLACEHOLDER = "http://copy.invalid/"
 """The same for a copy, which may have a checksum."""
 
-NOTHING = TaskSpec(urls=())
+EMPTY_SPEC = TaskSpec(urls=())
+
+SPEC_FIELDS = TaskPatch.__struct_fields__
+"""Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""
 
 FIXED_IN_COPIES = ("out", "dir", "checksum", "node", "deliver_to", "copies")
 
-_Wanted = TaskCreate | Callable[[], TaskCreate] | InvalidInput
+_Item = TaskCreate | Callable[[], TaskCreate] | InvalidInput
 """A task of a batch. Those of a list are made one at a time, because each has a copy of the defaults."""
 
 
@@ -134,24 +137,24 @@ class Submissions:
         shared = len(msgspec.json.encode(defaults))
         check_expanded((shared + len(msgspec.json.encode(entry._replace(skipped=[]))) for entry in entries), "text")
         broken = {problem.entry or -problem.line: problem for problem in reversed(problems)}
-        wanted: list[tuple[int, _Wanted]] = []
+        items: list[tuple[int, _Item]] = []
         for entry in entries:
             if (problem := broken.pop(entry.line, None)) is not None:
-                wanted.append((entry.line, InvalidInput(problem.message, field="text")))
+                items.append((entry.line, InvalidInput(problem.message, field="text")))
             else:
-                wanted.append((entry.line, partial(entry.to_task, defaults)))
-        wanted += [(problem.line, InvalidInput(problem.message, field="text")) for problem in broken.values()]
-        wanted.sort(key=lambda item: item[0])
-        if not wanted:
+                items.append((entry.line, partial(entry.to_task, defaults)))
+        items += [(problem.line, InvalidInput(problem.message, field="text")) for problem in broken.values()]
+        items.sort(key=lambda item: item[0])
+        if not items:
             raise InvalidInput("input.empty_list", field="text")
-        result = await self._submit_batch(wanted, key, field="text")
+        result = await self._submit_batch(items, key, field="text")
         skipped = {entry.line: entry.skipped for entry in entries}
         results = [msgspec.structs.replace(item, skipped=skipped.get(item.line, [])) for item in result.results]
         return _within_budget(msgspec.structs.replace(result, results=results))
 
     async def edit(self, task_id: str, patch: TaskPatch) -> None:
         """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
-        for left in reversed(range(EDIT_ATTEMPTS)):
+        for tries_left in reversed(range(EDIT_ATTEMPTS)):
             task = self._replica.table.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
@@ -161,73 +164,9 @@ class Submissions:
                 await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
                 return
             except Conflict:
-                row = self._replica.table.tasks.get(task.id)
-                if not left or row is None or row.state in FINAL or row.spec == task.spec:
+                current = self._replica.table.tasks.get(task.id)
+                if not tries_left or current is None or current.state in FINAL or current.spec == task.spec:
                     raise
-
-    # -- inside -------------------------------------------------------------------------------------------------
-
-    async def _submit_batch(
-        self,
-        wanted: Sequence[tuple[int, _Wanted]],
-        key: str | None,
-        *,
-        field: str,
-        by_owner: bool = False,
-    ) -> BatchResult:
-        if len(wanted) > MAX_BATCH:
-            raise InvalidInput("request.many_tasks", most=MAX_BATCH, n=len(wanted), field=field)
-        await self._catch_up()
-        results: list[BatchItem] = []
-        submits: list[Submit] = []
-        places: list[int] = []
-        room, budget = MAX_REQUEST_BYTES, ResponseBudget()
-        turn_ends = 0.0
-        for position, (line, item) in enumerate(wanted):
-            if time.perf_counter() > turn_ends:
-                await asyncio.sleep(0)
-                turn_ends = time.perf_counter() + TURN_S
-            if position % CHUNK_SIZE == 0:
-                ids = _ids(CHUNK_SIZE)
-            task_id = ids[position % CHUNK_SIZE] if key is None else self._id_of(f"{key}\n{position}")
-            try:
-                if isinstance(item, InvalidInput):
-                    raise item
-                create = item if isinstance(item, TaskCreate) else item()
-                spec = await self._with_document(create) or self._spec(create)
-                submits.append(self._command(task_id, spec, create, key))
-            except AriaClusterError as error:
-                if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
-                    detail = problem_of(error).detail
-                    raise PayloadTooLarge("request.many_problems", problem=detail, field=field) from None
-                results.append(BatchItem(problem=problem_of(error), line=line))
-                continue
-            room -= spec_size(spec)
-            if room < 0:
-                raise _too_large(field)
-            places.append(position)
-            results.append(BatchItem(id=task_id, line=line))
-        refused = 0
-        outcomes = await self._replica.propose_many(await self._permitted(submits, by_owner), at_once=MAX_IN_FLIGHT)
-        for place, outcome in zip(places, outcomes, strict=True):
-            if isinstance(outcome, Refusal):
-                results[place] = BatchItem(problem=problem_of(_refused(outcome)), line=wanted[place][0])
-                refused += 1
-        accepted = len(submits) - refused
-        return BatchResult(accepted=accepted, refused=len(wanted) - accepted, results=results)
-
-    async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
-        return await self._localhost_links.permit(submits) if by_owner and self._localhost_links else submits
-
-    def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
-        return Submit(
-            task_id,
-            spec,
-            paused=create.paused,
-            reject_duplicate=not create.force,
-            request_hash=0 if key is None else _request_hash(create, key),
-            resolve_delivery=True,
-        )
 
     def request_of(self, task: Task) -> TaskSpec:
         """Return what was submitted, with its passwords. Not for responses."""
@@ -250,6 +189,74 @@ class Submissions:
 
         await self._replica.change_current(command)
 
+    # -- inside -------------------------------------------------------------------------------------------------
+
+    async def _submit_batch(
+        self,
+        items: Sequence[tuple[int, _Item]],
+        key: str | None,
+        *,
+        field: str,
+        by_owner: bool = False,
+    ) -> BatchResult:
+        if len(items) > MAX_BATCH:
+            raise InvalidInput("request.many_tasks", most=MAX_BATCH, n=len(items), field=field)
+        await self._catch_up()
+        results, submits = await self._validate_batch(items, key, field)
+        commands = await self._permitted(list(submits.values()), by_owner)
+        outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
+        for position, outcome in zip(submits, outcomes, strict=True):
+            if isinstance(outcome, Refusal):
+                results[position] = BatchItem(problem=problem_of(_refused(outcome)), line=results[position].line)
+        refused = sum(item.problem is not None for item in results)
+        return BatchResult(accepted=len(results) - refused, refused=refused, results=results)
+
+    async def _validate_batch(
+        self, items: Sequence[tuple[int, _Item]], key: str | None, field: str
+    ) -> tuple[list[BatchItem], dict[int, Submit]]:
+        """Return a result for each item, and the commands for the valid ones by position."""
+        results: list[BatchItem] = []
+        submits: dict[int, Submit] = {}
+        room, budget = MAX_REQUEST_BYTES, ResponseBudget()
+        turn_ends = 0.0
+        for position, (line, item) in enumerate(items):
+            if time.perf_counter() > turn_ends:
+                await asyncio.sleep(0)
+                turn_ends = time.perf_counter() + TURN_S
+            if position % CHUNK_SIZE == 0:
+                ids = _ids(CHUNK_SIZE)
+            task_id = ids[position % CHUNK_SIZE] if key is None else self._id_of(f"{key}\n{position}")
+            try:
+                if isinstance(item, InvalidInput):
+                    raise item
+                create = item if isinstance(item, TaskCreate) else item()
+                spec = await self._with_document(create) or self._spec(create)
+                submits[position] = self._command(task_id, spec, create, key)
+            except AriaClusterError as error:
+                if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
+                    detail = problem_of(error).detail
+                    raise PayloadTooLarge("request.many_problems", problem=detail, field=field) from None
+                results.append(BatchItem(problem=problem_of(error), line=line))
+                continue
+            room -= spec_size(spec)
+            if room < 0:
+                raise _too_large(field)
+            results.append(BatchItem(id=task_id, line=line))
+        return results, submits
+
+    async def _permitted(self, submits: list[Submit], by_owner: bool) -> list[Submit]:
+        return await self._localhost_links.permit(submits) if by_owner and self._localhost_links else submits
+
+    def _command(self, task_id: str, spec: TaskSpec, create: TaskCreate, key: str | None) -> Submit:
+        return Submit(
+            task_id,
+            spec,
+            paused=create.paused,
+            reject_duplicate=not create.force,
+            request_hash=0 if key is None else _request_hash(create, key),
+            resolve_delivery=True,
+        )
+
     async def _with_document(self, create: TaskCreate) -> TaskSpec | None:
         """Store an uploaded document on a majority of the nodes. Return None if there is none."""
         given = {"torrent": create.torrent, "metalink": create.metalink}
@@ -269,13 +276,13 @@ class Submissions:
 
     def _spec(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
         """Validate a request and encrypt its secrets."""
-        options: dict[str, Any] = {name: getattr(create, name) for name in OPTIONS}
+        options: dict[str, Any] = {name: getattr(create, name) for name in SPEC_FIELDS}
         options["not_before"] = _to_ms(create.not_before)
         now = self._clock.now() if self._replica.knows_time.is_set() else 0
         spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
         return self._encrypt(spec, repeats)
 
-    def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = NOTHING) -> TaskSpec:
+    def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = EMPTY_SPEC) -> TaskSpec:
         """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
         from `source`. `entered`: the part of it that the request contains."""
         if source is not None:
@@ -284,9 +291,9 @@ class Submissions:
 
     def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
         old = self._credentials.decrypt(task.spec)
-        options: dict[str, Any] = {name: getattr(old, name) for name in OPTIONS}
+        options: dict[str, Any] = {name: getattr(old, name) for name in SPEC_FIELDS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
-        for name in OPTIONS:
+        for name in SPEC_FIELDS:
             if (value := getattr(patch, name)) is not UNSET:
                 options[name] = _merged(options[name], value) if isinstance(value, dict) else value
         if patch.not_before is not UNSET:
@@ -334,7 +341,8 @@ class Submissions:
 
 
 def check_expanded(sizes: Iterable[int], field: str) -> None:
-    """Raise `PayloadTooLarge` if a request says too much about too many tasks. `sizes`: the bytes that apply to each task."""
+    """Raise `PayloadTooLarge` if a request is too large once its shared values are copied into each task.
+    `sizes`: the bytes that apply to each task."""
     if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
         raise _too_large(field)
 
@@ -399,7 +407,3 @@ def _refused(refusal: Refusal) -> AriaClusterError:
     if refusal.task:
         return error("refused.duplicate_force", reason=refusal.detail, task=refusal.task)
     return error(refusal.detail, field=refusal.field or None)
-
-
-OPTIONS = TaskPatch.__struct_fields__
-"""Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""

@@ -40,7 +40,7 @@ KEEP_UNUSED_S = 3_600.0
 """Seconds to keep an unused document: its task may still be being submitted, or be missing from this node's table."""
 
 CHUNK_SIZE = 5_000
-"""Rows checked before the event loop continues with other work: about 1 ms."""
+"""Tasks checked before the event loop continues with other work: about 1 ms."""
 
 
 class Documents:
@@ -97,7 +97,7 @@ class Documents:
 
     async def _store_local(self, digest: str, data: bytes) -> None:
         await self._folder.put(digest, data)
-        (await self._known()).add(digest)
+        (await self._local_digests()).add(digest)
         self._unneeded_since[digest] = self._clock.monotonic()
 
     async def _replicate(self, digest: str, data: bytes) -> None:
@@ -119,9 +119,9 @@ class Documents:
             deadline = self._clock.monotonic() + REPLICATION_TIMEOUT_S
             while missing > 0 and pending and (time_left := deadline - self._clock.monotonic()) > 0:
                 done, pending = await asyncio.wait(pending, timeout=time_left, return_when=asyncio.FIRST_COMPLETED)
-                missing -= sum(push.result() for push in done)
-            for push in pending:
-                push.cancel()
+                missing -= sum(send.result() for send in done)
+            for send in pending:
+                send.cancel()
         if missing > 0:
             raise NoQuorum("document.no_majority")
 
@@ -143,14 +143,14 @@ class Documents:
         """Return a document, also for other nodes. Raises `NotFound` if this node doesn't have it."""
         data = await self._folder.get(digest)
         if data is None:
-            (await self._known()).discard(digest)  # it may have been damaged on disk
+            (await self._local_digests()).discard(digest)  # it may have been damaged on disk
             self._wake()
             raise NotFound("document.missing")
         return data
 
     async def ensure_local(self, digest: str) -> None:
         """Fetch the document if it is missing here. Raises `Unavailable` if no other node can send it now."""
-        if digest in await self._known() or await self._fetch(digest):
+        if digest in await self._local_digests() or await self._fetch(digest):
             return
         raise Unavailable("document.unavailable")
 
@@ -169,20 +169,20 @@ class Documents:
                 log.warning("document check postponed", reason=error.detail)
 
     async def _round(self) -> None:
-        needed = await self._needed()
-        known = await self._known()
-        for digest in sorted(needed - known):
+        needed = await self._needed_digests()
+        local = await self._local_digests()
+        for digest in sorted(needed - local):
             await self._fetch(digest)
         now = self._clock.monotonic()
-        for digest in list(known):
+        for digest in list(local):
             if digest in needed:
                 self._unneeded_since.pop(digest, None)
             elif now - self._unneeded_since.setdefault(digest, now) > KEEP_UNUSED_S:
                 await self._folder.remove(digest)
-                known.discard(digest)
+                local.discard(digest)
                 del self._unneeded_since[digest]
 
-    async def _needed(self) -> set[str]:
+    async def _needed_digests(self) -> set[str]:
         """Return the digests that tasks refer to. Tasks that arrive meanwhile wake the loop again."""
         needed: set[str] = set()
         for number, task_id in enumerate(list(self._replica.table.order.values()), 1):
@@ -206,7 +206,7 @@ class Documents:
             return True
         return False
 
-    async def _known(self) -> set[str]:
+    async def _local_digests(self) -> set[str]:
         if self._local is None:
             self._local = await self._folder.list_digests()
         return self._local
@@ -215,8 +215,8 @@ class Documents:
         if applied is None or any(self._is_missing(change.after) for change in applied.changes):
             self._wake()
 
-    def _is_missing(self, row: Task | None) -> bool:
-        document = row.spec.document if row else None
+    def _is_missing(self, task: Task | None) -> bool:
+        document = task.spec.document if task else None
         return document is not None and self._local is not None and document.digest not in self._local
 
 

@@ -1,7 +1,7 @@
 import pytest
 
 from ariacluster.domain.member import Progress, StatusReport
-from ariacluster_node.cluster.node_liveness import OFFLINE_AFTER, WATCH_S
+from ariacluster_node.cluster.node_liveness import OFFLINE_AFTER_S, WATCH_S
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport
 from ariacluster_node.state.commands import Register
 from tests.support.fake_site import FakeSite, SiteNode
@@ -32,10 +32,10 @@ async def test_member_without_report_is_offline_without_silence(site: FakeSite, 
 async def test_silence_counts_from_last_report(site: FakeSite, node: SiteNode) -> None:
     b = site.nodes["b"]
     node.node_status.update(report_of(b))
-    site.clock.advance(OFFLINE_AFTER - 0.1)
+    site.clock.advance(OFFLINE_AFTER_S - 0.1)
     view = node.node_status.view(b.me.id)
     assert view.online
-    assert view.silent_for == pytest.approx(OFFLINE_AFTER - 0.1)
+    assert view.silent_for == pytest.approx(OFFLINE_AFTER_S - 0.1)
     site.clock.advance(0.2)
     assert not node.node_status.view(b.me.id).online
     node.node_status.update(report_of(b))
@@ -152,11 +152,11 @@ async def test_election_does_not_change_followers_view(site: FakeSite, node: Sit
     node.node_status.update_all(Overview((ReceivedReport(report_of(b), 1.0),)))
     site.consensus.lead(b.me.id)
     node.node_status.set_leading(False)
-    site.clock.advance(OFFLINE_AFTER - 1.1)
+    site.clock.advance(OFFLINE_AFTER_S - 1.1)
     assert node.node_status.view(b.me.id).online
-    node.node_status.update_all(Overview((ReceivedReport(report_of(b), OFFLINE_AFTER - 0.5),)))
+    node.node_status.update_all(Overview((ReceivedReport(report_of(b), OFFLINE_AFTER_S - 0.5),)))
     assert node.node_status.view(b.me.id).online
-    assert node.node_status.view(b.me.id).silent_for == pytest.approx(OFFLINE_AFTER - 0.5)
+    assert node.node_status.view(b.me.id).silent_for == pytest.approx(OFFLINE_AFTER_S - 0.5)
 
 
 async def test_report_of_unknown_node_counts_once_it_is_member(site: FakeSite, node: SiteNode) -> None:
@@ -189,5 +189,5 @@ async def test_download_on_silent_node_has_no_speed(site: FakeSite, node: SiteNo
     fast = Progress(attempt=1, completed=5, total=9, speed=7, connections=2)
     node.node_status.update(StatusReport(node=b.me.id, tasks={"t": fast}))
     assert node.node_status.progress(b.me.id, "t") == fast
-    site.clock.advance(OFFLINE_AFTER + 0.1)
+    site.clock.advance(OFFLINE_AFTER_S + 0.1)
     assert node.node_status.progress(b.me.id, "t") == Progress(attempt=1, completed=5, total=9)

@@ -15,7 +15,7 @@ from tests.support.fake_site import FakeSite, SiteNode, turns, until
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(voter_changes, "VOTER_INTERVAL", 0.005)
+    monkeypatch.setattr(voter_changes, "VOTER_INTERVAL_S", 0.005)
     look = VoterManager._assess
 
     def counted(self: VoterManager) -> list[PeerStatus]:

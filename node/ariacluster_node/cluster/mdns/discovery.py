@@ -1,4 +1,4 @@
-"""Discovery port over zeroconf."""
+"""Announce this node and find the others with zeroconf, also after a change of the network or a suspension."""
 
 import asyncio
 import time
@@ -29,6 +29,27 @@ from ariacluster_node.cluster.mdns.service_info import (
 )
 from ariacluster_node.system.node_info import NodeInfo
 
+log = structlog.get_logger()
+
+REFRESH_INTERVAL_S = 3.0
+"""Seconds between checks of the interfaces and of expired records. They send nothing."""
+
+_REANNOUNCE_DELAY_S = 2.5
+"""More than a second after the last response with the old address, which zeroconf may delay by 1.2 s."""
+
+_QUERY_TIMEOUT_MS = 3000
+_QUERY_RETRY_S = 60.0
+"""Seconds until a node that did not respond is queried again. Its announcements are always received."""
+
+_MAX_ENTRIES = 1000
+"""Limit against floods of records."""
+
+_MAX_QUERIES = 32
+"""Concurrent queries. The others wait for the next check."""
+
+SUSPEND_THRESHOLD_S = 10.0
+"""A delay of this many seconds means that the machine was suspended, not just busy."""
+
 QUERY = 0
 """Flags of a query (RFC 1035 section 4.1.1)."""
 
@@ -54,10 +75,6 @@ def _build_query(*questions: tuple[str, int]) -> DNSOutgoing:
     return out
 
 
-SUSPEND_THRESHOLD_S = 10.0
-"""A delay of this many seconds means that the machine was suspended, not just busy."""
-
-
 def clocks() -> tuple[float, ...]:
     """Return the seconds of all clocks that can reveal a suspension.
 
@@ -78,25 +95,6 @@ class SuspendDetector:
         before, self._before = self._before, clocks()
         away = max(now - then for now, then in zip(self._before, before, strict=True)) - period
         return away if away > SUSPEND_THRESHOLD_S else 0.0
-
-
-log = structlog.get_logger()
-
-REFRESH_INTERVAL_S = 3.0
-"""Seconds between checks of the interfaces and of expired records. They send nothing."""
-
-_REANNOUNCE_DELAY_S = 2.5
-"""More than a second after the last response with the old address, which zeroconf may delay by 1.2 s."""
-
-_QUERY_TIMEOUT_MS = 3000
-_QUERY_RETRY_S = 60.0
-"""Seconds until a node that did not respond is queried again. Its announcements are always received."""
-
-_MAX_ENTRIES = 1000
-"""Limit against floods of records."""
-
-_MAX_QUERIES = 32
-"""Concurrent queries. The others wait for the next check."""
 
 
 class ZeroconfDiscovery:
@@ -135,7 +133,7 @@ class ZeroconfDiscovery:
             await self._announce()
 
     def nodes(self) -> list[NodeInfo]:
-        return sorted(self._nodes.values(), key=lambda nodes: nodes.node_id)
+        return sorted(self._nodes.values(), key=lambda node: node.node_id)
 
     def query(self) -> None:
         if self._zeroconf is None or not self._interfaces:
@@ -214,7 +212,7 @@ class ZeroconfDiscovery:
             await self._announce()  # first, because zeroconf announces on a new interface at once
             await zeroconf.async_update_interfaces(network_interfaces.sending_interfaces(interfaces))
             self._require_any(interfaces)
-            self._keep(self._reannounce())
+            self._spawn(self._reannounce())
             await self._browse(zeroconf)
             for entry in self._entries:
                 self._entries[entry] = 0.0
@@ -265,13 +263,13 @@ class ZeroconfDiscovery:
             info = to_service_info(self._own, addresses)
             self._duplicate_ids.announce(self._own.port, addresses)
             if self._info is None:
-                text: Awaitable[object] = await self._zeroconf.async_register_service(info, cooperating_responders=True)
+                sent: Awaitable[object] = await self._zeroconf.async_register_service(info, cooperating_responders=True)
             else:
-                text = await self._zeroconf.async_update_service(info)
+                sent = await self._zeroconf.async_update_service(info)
             self._info = info
             if self._announcing:  # zeroconf repeats announcements, and the pending one is outdated
                 self._announcing.cancel()
-            self._announcing = self._keep(_through(text))
+            self._announcing = self._spawn(_wait_until_sent(sent))
         except (OSError, Error, InvalidInput, ValueError) as error:
             log.warning("mDNS announcement failed", reason=str(error) or type(error).__name__)
 
@@ -298,8 +296,8 @@ class ZeroconfDiscovery:
     def _on_change(self, zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         if state_change is ServiceStateChange.Removed:
             self._entries.pop(name, None)
-            if self._is_mine(name) and self._own:  # a duplicate's goodbye makes others think that we are gone
-                self._keep(self.update(self._own))
+            if self._is_own(name) and self._own:  # a duplicate's goodbye makes others think that we are gone
+                self._spawn(self.update(self._own))
             self._forget(name)
             return
         if name not in self._entries and len(self._entries) >= _MAX_ENTRIES:
@@ -319,19 +317,19 @@ class ZeroconfDiscovery:
         if info is None:
             log.debug("entry ignored", entry=entry)
         elif info.load_from_cache(self._zeroconf.zeroconf):
-            self._take(info)
+            self._update_node(info)
         elif (
             entry not in self._pending_queries
             and len(self._pending_queries) < _MAX_QUERIES
             and self._entries.get(entry, 0.0) <= asyncio.get_running_loop().time()
         ):
             self._pending_queries.add(entry)
-            self._keep(self._query(self._zeroconf.zeroconf, info))
+            self._spawn(self._query(self._zeroconf.zeroconf, info))
 
     async def _query(self, zeroconf: Zeroconf, info: AsyncServiceInfo) -> None:
         try:
             if await info.async_request(zeroconf, _QUERY_TIMEOUT_MS, DNSQuestionType.QM):
-                self._take(info)
+                self._update_node(info)
             else:
                 self._entries[info.name] = asyncio.get_running_loop().time() + _QUERY_RETRY_S
                 self._forget(info.name)
@@ -340,12 +338,12 @@ class ZeroconfDiscovery:
         finally:
             self._pending_queries.discard(info.name)
 
-    def _is_mine(self, entry: str) -> bool:
+    def _is_own(self, entry: str) -> bool:
         return self._own is not None and entry.lower() == entry_name(self._own.node_id)
 
-    def _take(self, info: AsyncServiceInfo) -> None:
+    def _update_node(self, info: AsyncServiceInfo) -> None:
         addresses = info.parsed_scoped_addresses()
-        if self._own and self._is_mine(info.name):
+        if self._own and self._is_own(info.name):
             now = asyncio.get_running_loop().time()
             self._duplicate_ids.add_seen(self._own.node_id, info.port or 0, addresses, self._interfaces, now)
             return
@@ -365,7 +363,7 @@ class ZeroconfDiscovery:
         if gone := self._nodes.pop(entry, None):
             log.info("node disappeared", node=gone.node_name, node_id=gone.node_id)
 
-    def _keep(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -380,8 +378,8 @@ def _info(entry: str) -> AsyncServiceInfo | None:
         return None
 
 
-async def _through(text: Awaitable[object]) -> None:
+async def _wait_until_sent(sent: Awaitable[object]) -> None:
     try:
-        await text
+        await sent
     except (OSError, Error) as error:
         log.debug("announcement failed", reason=str(error))

@@ -1,4 +1,4 @@
-"""A node's mDNS records: build and parse them; duplicate node ids."""
+"""Build and parse a node's mDNS records, and detect other nodes that announce its id."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -11,10 +11,18 @@ from ariacluster.domain.member import host_port
 from ariacluster_node.cluster.mdns.network_interfaces import Interface, reachable
 from ariacluster_node.system.node_info import NodeInfo
 
+log = structlog.get_logger()
+
 SERVICE = "_ariacluster._tcp.local."
 
 TTL_S = 60
 """Lifetime of the records. A killed node disappears within 70 s."""
+
+QUERY_INTERVAL_S = 30.0
+"""Seconds between queries for our own id. Without them, a duplicate only announces changes."""
+
+_FORGET_AFTER_S = 75.0
+"""Seconds: a little more than two unanswered queries."""
 
 _NODE_ID = re.compile(r"[0-9a-f]{16}")
 _TOKEN = re.compile(r"[0-9A-Za-z._+-]{0,64}")
@@ -141,15 +149,6 @@ def _text(txt: Mapping[bytes, bytes | None], key: bytes) -> str | None:
     return text if text.isprintable() else None
 
 
-log = structlog.get_logger()
-
-QUERY_INTERVAL_S = 30.0
-"""Seconds between queries for our own id. Without them, a duplicate only announces changes."""
-
-_FORGET_AFTER = 75.0
-"""Seconds: a little more than two unanswered queries."""
-
-
 class DuplicateIds:
     """Detect other nodes that announce this node's id, and ignore echoes of our own announcements."""
 
@@ -162,12 +161,14 @@ class DuplicateIds:
         """Record our own addresses. Call this before announcing them."""
         self._announced |= {str(port), *addresses}
 
-    def add_seen(self, node_id: str, port: int, addresses: Iterable[str], here: list[Interface], now: float) -> None:
+    def add_seen(
+        self, node_id: str, port: int, addresses: Iterable[str], interfaces: list[Interface], now: float
+    ) -> None:
         """Record an announcement with our name. Addresses are in zeroconf's format, with the interface index."""
         theirs = [address for address in addresses if address.partition("%")[0] not in self._announced]
         if not theirs and str(port) in self._announced:
             return
-        address = reachable(theirs or addresses, here)
+        address = reachable(theirs or addresses, interfaces)
         if address is None:
             return
         api_address = host_port(address, port)
@@ -184,5 +185,5 @@ class DuplicateIds:
     def api_addresses(self, now: float) -> tuple[str, ...]:
         """Return `host:port` of the APIs of recently seen duplicates."""
         return tuple(
-            sorted(api_address for api_address, seen_at in self._seen.items() if now - seen_at < _FORGET_AFTER)
+            sorted(api_address for api_address, seen_at in self._seen.items() if now - seen_at < _FORGET_AFTER_S)
         )

@@ -245,7 +245,7 @@ async def test_stop_is_quick_idempotent_and_leaves_nothing() -> None:
 
 
 async def test_silent_duplicate_expires(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_info, "_FORGET_AFTER", 0.2)
+    monkeypatch.setattr(service_info, "_FORGET_AFTER_S", 0.2)
     monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 0.1)
     own = node(8000)
     async with announced(own) as discovery:
