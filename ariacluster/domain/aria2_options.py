@@ -1,12 +1,168 @@
-"""aria2 options that a task may set, and the files that `select-file` selects."""
+"""The options of aria2, their valid values (aria2 manual, "OPTIONS"), and those that a task may set."""
 
 import re
-from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
-from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.torrent import TorrentFile
-from ariacluster.domain.url_parser import fields, split
+from ariacluster.messages import message
+
+MAX_NUMBER = 2**63 - 1
+
+_UNITS = {"": 1, "K": 1024, "M": 1024**2}
+
+
+class OptionValue(NamedTuple):
+    """Checks the value of an option. `normalize` returns it as aria2 shows it and raises `ValueError` if aria2 refuses it.
+    `expected` is a message that completes the sentence "Must be …"."""
+
+    expected: str
+    normalize: Callable[[str], str]
+
+
+def number(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
+    def normalize(text: str) -> str:
+        if not re.fullmatch(r"[0-9]{1,19}", text) or not minimum <= int(text) <= maximum:
+            raise ValueError
+        return text
+
+    expected = (
+        message("expected.at_least", least=minimum)
+        if maximum == MAX_NUMBER
+        else message("expected.range", least=minimum, most=maximum)
+    )
+    return OptionValue(expected, normalize)
+
+
+def size(minimum: int = 0, maximum: int = MAX_NUMBER) -> OptionValue:
+    def normalize(text: str) -> str:
+        found = re.fullmatch(r"([0-9]{1,19})([KM]?)", text.upper())
+        count = int(found[1]) * _UNITS[found[2]] if found else -1
+        if not minimum <= count <= maximum:
+            raise ValueError
+        return str(count)
+
+    return OptionValue("expected.size_range" if minimum else "expected.size", normalize)
+
+
+def choice(*choices: str) -> OptionValue:
+    expected = message("expected.choice", others=", ".join(choices[:-1]), last=choices[-1])
+    return OptionValue(expected, lambda text: choices[choices.index(text)])  # `index` raises `ValueError`
+
+
+def pattern(expression: str, expected: str) -> OptionValue:
+    def normalize(text: str) -> str:
+        if not re.fullmatch(expression, text, re.DOTALL):
+            raise ValueError
+        return text
+
+    return OptionValue(expected, normalize)
+
+
+FLAG = OptionValue("expected.flag", lambda text: choice("true", "false").normalize(text or "true"))
+TEXT = pattern(".*", "text")
+DECIMAL = pattern(r"[0-9]+(\.[0-9]*)?|\.[0-9]+", "expected.decimal")
+DIGEST = pattern(
+    "(?i)(md5=[0-9a-f]{32}|sha-1=[0-9a-f]{40}|sha-224=[0-9a-f]{56}|sha-256=[0-9a-f]{64}"
+    "|sha-384=[0-9a-f]{96}|sha-512=[0-9a-f]{128})",
+    "expected.digest",
+)
+PROXY = pattern(
+    r"|(https?://|ftp://)?([^/]*@)?(\[[0-9a-fA-F:.]+\]|[^/:@\[\]]+)(:[0-9]{1,5})?/?",
+    "expected.proxy",
+)
+SECONDS = number(1, 600)
+
+
+def is_proxy(text: str) -> bool:
+    """Return whether aria2 accepts this proxy."""
+    try:
+        return bool(PROXY.normalize(text))
+    except ValueError:
+        return False
+
+
+FLAGS = (
+    "allow-overwrite", "allow-piece-length-change", "always-resume", "async-dns", "auto-file-renaming",
+    "bt-enable-hook-after-hash-check", "bt-enable-lpd", "bt-force-encryption", "bt-hash-check-seed",
+    "bt-load-saved-metadata", "bt-metadata-only", "bt-remove-unselected-file", "bt-require-crypto", "bt-save-metadata",
+    "bt-seed-unverified", "check-integrity", "conditional-get", "content-disposition-default-utf8", "continue",
+    "dry-run", "enable-http-keep-alive", "enable-http-pipelining", "enable-mmap", "enable-peer-exchange", "force-save",
+    "ftp-pasv", "ftp-reuse-connection", "hash-check-only", "http-accept-gzip", "http-auth-challenge", "http-no-cache",
+    "metalink-enable-unique-protocol", "no-netrc", "no-want-digest-header", "parameterized-uri", "pause",
+    "pause-metadata", "realtime-chunk-checksum", "remote-time", "remove-control-file", "reuse-uri",
+    "rpc-save-upload-metadata", "save-not-found", "use-head",
+)  # fmt: skip
+
+TEXTS = (
+    "all-proxy-passwd", "all-proxy-user", "bt-exclude-tracker", "bt-external-ip", "bt-tracker", "dir", "ftp-passwd",
+    "ftp-proxy-passwd", "ftp-proxy-user", "ftp-user", "gid", "header", "http-passwd", "http-proxy-passwd",
+    "http-proxy-user", "http-user", "https-proxy-passwd", "https-proxy-user", "metalink-base-uri", "metalink-language",
+    "metalink-location", "metalink-os", "metalink-version", "no-proxy", "out", "referer", "user-agent",
+)  # fmt: skip
+
+DOWNLOAD_OPTIONS: dict[str, OptionValue] = {
+    **dict.fromkeys(FLAGS, FLAG),
+    **dict.fromkeys(TEXTS, TEXT),
+    **dict.fromkeys(("all-proxy", "ftp-proxy", "http-proxy", "https-proxy"), PROXY),
+    "bt-max-peers": number(),
+    "bt-min-crypto-level": choice("plain", "arc4"),
+    "bt-prioritize-piece": pattern(
+        r"|(head|tail)(=\d+[KMkm]?)?(, *(head|tail)(=\d+[KMkm]?)?)*", "expected.head_or_tail"
+    ),
+    "bt-request-peer-speed-limit": size(),
+    "bt-stop-timeout": number(),
+    "bt-tracker-connect-timeout": SECONDS,
+    "bt-tracker-interval": number(),
+    "bt-tracker-timeout": SECONDS,
+    "checksum": DIGEST,
+    "connect-timeout": SECONDS,
+    "file-allocation": choice("none", "prealloc", "trunc", "falloc"),
+    "follow-metalink": choice("true", "mem", "false"),
+    "follow-torrent": choice("true", "mem", "false"),
+    "ftp-type": choice("binary", "ascii"),
+    "index-out": pattern("[0-9]+=.*", "NUMBER=PATH"),
+    "lowest-speed-limit": size(),
+    "max-connection-per-server": number(1, 16),
+    "max-download-limit": size(),
+    "max-file-not-found": number(),
+    "max-mmap-limit": size(),
+    "max-resume-failure-tries": number(),
+    "max-tries": number(),
+    "max-upload-limit": size(),
+    "metalink-preferred-protocol": choice("http", "https", "ftp", "none"),
+    "min-split-size": size(1024**2, 1024**3),
+    "no-file-allocation-limit": size(),
+    "piece-length": size(1024**2, 1024**3),
+    "proxy-method": choice("get", "tunnel"),
+    "retry-wait": number(0, 600),
+    "seed-ratio": DECIMAL,
+    "seed-time": DECIMAL,
+    "select-file": pattern("|[1-9][0-9]*(-[1-9][0-9]*)?(, *[1-9][0-9]*(-[1-9][0-9]*)?)*", "expected.files"),
+    "split": number(1),
+    "ssh-host-key-md": DIGEST,
+    "stream-piece-selector": choice("default", "inorder", "random", "geom"),
+    "timeout": SECONDS,
+    "uri-selector": choice("inorder", "feedback", "adaptive"),
+}
+"""Options of a download."""
+
+PROCESS_OPTIONS: dict[str, str] = {
+    "auto-save-interval": "1", "bt-detach-seed-only": "false", "bt-max-open-files": "100", "check-certificate": "true",
+    "console-log-level": "notice", "daemon": "false", "deferred-input": "false", "dht-listen-port": "6881-6999",
+    "dht-message-timeout": "10", "disable-ipv6": "false", "disk-cache": "16777216", "download-result": "default",
+    "dscp": "0", "enable-color": "true", "enable-dht": "true", "enable-dht6": "false", "enable-rpc": "true",
+    "event-poll": "epoll", "help": "#basic", "human-readable": "true", "keep-unfinished-download-result": "true",
+    "listen-port": "6881-6999", "log-level": "debug", "max-concurrent-downloads": "5", "max-download-result": "1000",
+    "max-overall-download-limit": "0", "max-overall-upload-limit": "0", "min-tls-version": "TLSv1.2", "no-conf": "true",
+    "optimize-concurrent-downloads": "false", "peer-agent": "aria2/1.37.0", "peer-id-prefix": "A2-1-37-0-",
+    "quiet": "true", "rlimit-nofile": "1024", "rpc-allow-origin-all": "false", "rpc-listen-all": "true",
+    "rpc-listen-port": "6800", "rpc-max-request-size": "2097152", "rpc-secure": "false", "save-session-interval": "0",
+    "server-stat-timeout": "86400", "show-console-readout": "true", "show-files": "false",
+    "socket-recv-buffer-size": "0", "stderr": "false", "stop": "0", "summary-interval": "60",
+    "truncate-console-readout": "true",
+}  # fmt: skip
+"""Options of aria2c as a whole, with their usual values."""
+
 
 ALLOWED = frozenset(
     {
@@ -86,101 +242,6 @@ REFUSED: dict[str, str] = {
 """Options that users often try, each with the reason for the error message."""
 
 
-SELECT_FILE = "select-file"
-
-METALINK_FILTERS = ("metalink-language", "metalink-os", "metalink-version")
-"""With any of these options aria2 numbers only the matching files of a Metalink."""
-
-MAX_FILE_NUMBER = 1_048_576
-"""Highest file number that aria2 accepts."""
-
-_RANGE = re.compile(r" *([0-9]{1,7})(?: *- *([0-9]{1,7}))? *")
-
-
-def parse_ranges(text: str) -> list[range]:
-    """Parse a list of file numbers such as `1,3-5`. Return the ranges sorted and without overlaps, counted from 0.
-
-    Raise `InvalidInput` for anything else: aria2 downloads every file when a range runs backwards.
-    """
-    found = []
-    for part in text.split(","):
-        match = _RANGE.fullmatch(part)
-        first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
-        if not 1 <= first <= last <= MAX_FILE_NUMBER:
-            raise InvalidInput("input.file_numbers", most=MAX_FILE_NUMBER, field=f"options.{SELECT_FILE}")
-        found.append(range(first - 1, last))
-    disjoint: list[range] = []
-    for files in sorted(found, key=lambda files: files.start):
-        if rest := range(max(files.start, disjoint[-1].stop if disjoint else 0), files.stop):
-            disjoint.append(rest)
-    return disjoint
-
-
-def format_ranges(numbers: Iterable[int]) -> str:
-    """Return file numbers as `select-file` takes them, such as `1,3-5`."""
-    chosen = set(numbers)
-    firsts, lasts = (sorted(number for number in chosen if number + step not in chosen) for step in (-1, 1))
-    return ",".join(
-        str(first) if first == last else f"{first}-{last}" for first, last in zip(firsts, lasts, strict=True)
-    )
-
-
-def selection_of(urls: Sequence[str]) -> str:
-    """Return the files that a magnet link selects (`so=0,2-4`, BEP 53) as `select-file` counts them; empty for all."""
-    selections = fields(split(urls[0]).query, "so") if len(urls) == 1 and urls[0].startswith("magnet:") else []
-    numbers = re.split("([,-])", selections[0]) if selections else []
-    return "".join(str(int(part) + 1) if part.isdecimal() and len(part) < 8 else part for part in numbers)
-
-
-def exclude_padding(text: str | None, padding: Collection[int]) -> str:
-    """Return the selection `text` (None: all files) without the files in `padding`, which are counted from 1. Return
-    `text` unchanged if nothing would remain."""
-    kept = []
-    skipped = sorted(padding)
-    for files in parse_ranges(text or f"1-{MAX_FILE_NUMBER}"):
-        first = files.start + 1
-        for number in skipped[bisect_left(skipped, first) : bisect_right(skipped, files.stop)]:
-            if first < number:
-                kept.append(f"{first}-{number - 1}")
-            first = number + 1
-        if first <= files.stop:
-            kept.append(f"{first}-{files.stop}")
-    return ",".join(kept) or text or f"1-{MAX_FILE_NUMBER}"
-
-
-def selected_numbers(options: Mapping[str, str], count: int) -> Collection[int]:
-    """Return the numbers (from 1) of the selected files of a document with `count` files."""
-    if not (text := options.get(SELECT_FILE)):
-        return range(1, count + 1)
-    return frozenset(
-        number + 1 for files in parse_ranges(text) for number in range(files.start, min(files.stop, count))
-    )
-
-
-def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
-    """Return the bytes of the selected files, given the lengths of all files of a document. Return the bytes of all
-    files if only aria2 can tell which ones match. Raise `InvalidInput` if a selected file does not exist."""
-    if SELECT_FILE not in options:
-        return sum(lengths)
-    wanted = parse_ranges(options[SELECT_FILE])
-    if max(files.stop for files in wanted) > len(lengths):
-        raise InvalidInput("input.file_count", n=len(lengths), field=f"options.{SELECT_FILE}")
-    if any(name in options for name in METALINK_FILTERS):
-        return sum(lengths)
-    return sum(sum(lengths[files.start : files.stop]) for files in wanted)
-
-
-def padding_of(files: Sequence[TorrentFile], options: Mapping[str, str]) -> tuple[frozenset[int], int]:
-    """Return the indices (from 1) of a torrent's padding files, and the total size of the selected ones."""
-    indices = frozenset(index for index, file in enumerate(files, 1) if file.padding)
-    return indices, selected_size([file.length if file.padding else 0 for file in files], options)
-
-
 def may_seed(options: Mapping[str, str]) -> bool:
     """Return whether a torrent with these options may still upload when it is completed."""
     return "seed-time" in options or "seed-ratio" in options
-
-
-def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> bool:
-    """Return whether both option sets select the same files."""
-    return all(options.get(name) == others.get(name) for name in (SELECT_FILE, *METALINK_FILTERS))

@@ -10,10 +10,8 @@ from itertools import count
 from posixpath import splitext
 from urllib.parse import unquote_to_bytes
 
-from ariacluster.domain.error_pages import is_binary
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.origin_servers import has_token
-from ariacluster.domain.url_parser import decoded, lower, split
+from ariacluster.domain.url_parser import lower
 
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
@@ -33,8 +31,6 @@ STAGING = ".ariacluster"
 MAX_HEADER_BYTES = 8_192
 """The part of a header that is read. Python takes quadratic time for encoded words and for some character sets."""
 
-SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
-"""Extensions of server-side scripts, which say nothing about the file that they send."""
 
 _PARAMETER = re.compile(
     r"""\s*([^\s=;"]+)\s*=\s*(?:"((?:\\.|[^"\\]|"(?=[^;="]*"))*)(?:"|$)[^;]*|([^;]*))(?:;|$)""", re.DOTALL
@@ -77,19 +73,6 @@ def name_from_header(header: bytes) -> str:
         return name
     parts = [part for number in range(len(fields) + 1) if (part := _continuation(fields, number)) is not None]
     return to_file_name("".join(parts)) or to_file_name(_plain(fields.get("filename", fields.get("name", ""))))
-
-
-def name_after_redirect(link: str, saved_as: str) -> str:
-    """Choose between the name in a link and the one in the address that it redirects to, which is often only a hash."""
-    name = to_file_name(decoded(split(link).path))
-    if is_binary(saved_as) and not is_binary(name) and not has_token(saved_as):
-        return saved_as  # the link ends in a version number or the name of a page
-    return saved_as if not name or (_has_type(saved_as) and not _has_type(name)) else name
-
-
-def _has_type(name: str) -> bool:
-    found = re.search(r".\.([^\W_]{1,16})$", name)
-    return found is not None and lower(found[1]) not in SCRIPTS
 
 
 def to_file_name(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Group downloads by the extension of their largest file."""
+"""Tell the type of a file or download by its extension."""
 
 from ariacluster.domain.task import Task
 
@@ -15,9 +15,25 @@ _TYPE_BY_EXTENSION = {extension: name for name, known in _EXTENSIONS.items() for
 
 FILE_TYPES = (*_EXTENSIONS, "other")
 
+BINARY = frozenset(
+    {
+        "3gp", "7z", "aac", "apk", "appimage", "avi", "avif", "bin", "bmp", "br", "bz2", "cab", "deb", "dmg", "doc", "docx",
+        "epub", "exe", "f4v", "flac", "flv", "gguf", "gif", "gz", "heic", "img", "ipa", "iso", "jar", "jpeg", "jpg", "lz4",
+        "m2ts", "m4a", "m4b", "m4v", "mkv", "mobi", "mov", "mp3", "mp4", "mpeg", "mpg", "msi", "odp", "ods", "odt", "ogg",
+        "ogv", "onnx", "opus", "ova", "parquet", "pdf", "pkg", "png", "ppt", "pptx", "qcow2", "rar", "rpm", "safetensors",
+        "sqlite", "tar", "tbz2", "tgz", "tif", "tiff", "txz", "vdi", "vhd", "vhdx", "vmdk", "wav", "webm", "webp", "whl",
+        "wma", "wmv", "xls", "xlsx", "xz", "zip", "zst",
+    }
+)  # fmt: skip
+"""File extensions whose content never starts like a web page."""
+
+
+def is_binary(name: str) -> bool:
+    return name.rpartition(".")[2].lower() in BINARY
+
 
 def file_type(task: Task) -> str | None:
-    """Return one of `FILE_TYPES`; None until the task has files."""
+    """Return the type of the largest file, one of `FILE_TYPES`; None until the task has files."""
     if task.result is None:
         return None
     _, path = max(((file.length, file.path) for file in task.result.files), default=(0, ""))

@@ -1,4 +1,4 @@
-"""Cluster members, and the status that they report."""
+"""Cluster members, their addresses and their limits."""
 
 import ipaddress
 import re
@@ -97,62 +97,3 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             drain_until=known.drain_until,
             limits=known.limits,
         )
-
-
-class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """Progress of one attempt, in bytes and bytes per second. Sent in status reports, never written to the log.
-    `stalled_for`: whole minutes without progress."""
-
-    attempt: int
-    completed: int = 0
-    total: int = 0
-    speed: int = 0
-    connections: int = 0
-    active: bool = False
-    stalled_for: int = 0
-
-
-class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """Status that a node sends once a second. Not replicated: a lost report costs one second of staleness.
-
-    `problem`: why the node takes no tasks, as a sentence, or empty. `evacuate`: running downloads should move to other
-    nodes because the disk is almost full or a fault persists. `peak_speed`: highest recent speed (bytes/s).
-    `completion_rate`: recently completed tasks per second. `stopping`: the node is shutting down, this is its last
-    report. `clock`: its machine's time (ms since the epoch). `agreed_time`: the cluster's, 0 if it doesn't know it yet.
-    """
-
-    node: str
-    download_speed: int = 0
-    upload_speed: int = 0
-    disk_free: int = 0
-    disk_total: int = 0
-    cpu: float = 0.0
-    memory: float = 0.0
-    uptime: float = 0.0
-    aria2_version: str = ""
-    problem: str = ""
-    evacuate: bool = False
-    peak_speed: int = 0
-    completion_rate: float = 0.0
-    tasks: dict[str, Progress] = {}
-    stopping: bool = False
-    clock: int = 0
-    spares: dict[str, int] = {}
-    """Bytes that the node has of tasks that started over elsewhere; see `Task.spare_nodes`."""
-    agreed_time: int = 0
-
-    def progress_of(self, task: str, attempt: int) -> Progress | None:
-        """Return the progress of this attempt, if reported."""
-        progress = self.tasks.get(task)
-        return progress if progress is not None and progress.attempt == attempt else None
-
-
-class NodeView(msgspec.Struct, frozen=True, kw_only=True):
-    """A member with its latest report. `silent_for`: seconds since the last message, None if there was none.
-    `vanished`: it reported to this leader and then disappeared without shutting down."""
-
-    member: Member
-    report: StatusReport | None
-    silent_for: float | None
-    online: bool
-    vanished: bool = False

@@ -10,7 +10,7 @@ import html
 import re
 from urllib.parse import quote
 
-from ariacluster.domain.error_pages import BINARY
+from ariacluster.domain.file_types import BINARY
 from ariacluster.domain.url_parser import MAX_FIELDS, decoded, lower, split
 
 MAX_DECODINGS = 3

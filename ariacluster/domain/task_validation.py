@@ -11,16 +11,13 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain import aria2_options
-from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS
-from ariacluster.domain.aria2_options import ALLOWED, REFUSED
-from ariacluster.domain.duplicates import identities, info_hash_of
+from ariacluster.domain import file_selection
+from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, REFUSED
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import MAX_NAME_BYTES, STAGING, split_path
-from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import Copies, Priority, TaskSpec, spec_size
-from ariacluster.domain.url_parser import fields, lower, split
+from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
 
 SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
 MAX_URLS = 64
@@ -91,8 +88,8 @@ def validate_task(
     """
     urls = _cleaned(urls)
     given = dict(options or {})
-    if (selected := aria2_options.selection_of(urls)) and aria2_options.SELECT_FILE not in given:
-        given[aria2_options.SELECT_FILE] = selected
+    if (selected := file_selection.selection_of(urls)) and file_selection.SELECT_FILE not in given:
+        given[file_selection.SELECT_FILE] = selected
     out_field = dir_field = ""
     if "out" in given and out is None:
         out, out_field = _text(given.pop("out"), "options.out"), "options."
@@ -170,18 +167,6 @@ def validate_size(spec: TaskSpec) -> None:
     """Raise `InvalidInput` if the task is too large for a log entry."""
     if spec_size(spec) > MAX_SPEC_BYTES:
         raise InvalidInput("input.too_large", size=MAX_SPEC_BYTES // 1024, field="urls")
-
-
-def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
-    """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
-    validate_size(stored)
-    # The query of a link may have encrypted tokens.
-    files = [{link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request)]
-    if origins_of(stored) != origins_of(request) or files[0] != files[1]:
-        raise InvalidInput(
-            "input.ambiguous_login",
-            field="url",
-        )
 
 
 def _urls(urls: Sequence[str]) -> tuple[str, ...]:
@@ -311,8 +296,8 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
         text = str(value)
         if len(text) > MAX_OPTION_CHARS or _CONTROL.search(text):
             raise InvalidInput("input.single_line", most=MAX_OPTION_CHARS, field=field)
-        if key == aria2_options.SELECT_FILE:
-            aria2_options.parse_ranges(text)
+        if key == file_selection.SELECT_FILE:
+            file_selection.parse_ranges(text)
         _check_option_value(key, text, field)
         checked[key] = text
     return checked

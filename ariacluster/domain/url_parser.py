@@ -6,6 +6,8 @@ some URLs, and which ones depends on the Python version, so the states of two no
 The parts are those of RFC 3986, appendix B. As in browsers, the login ends at the last `@` before the path.
 """
 
+import base64
+import binascii
 import re
 import string
 from functools import lru_cache
@@ -71,3 +73,17 @@ def fields(query: str, name: str) -> list[str]:
         return []
     pairs = (field.replace("+", " ").partition("=") for field in query.split("&"))
     return [decoded(value) for key, _, value in pairs if value and decoded(key) == name]
+
+
+def info_hash_of(magnet: str) -> str:
+    """Return the info hash of a magnet link in 40 hex digits, or empty."""
+    for topic in fields(split(magnet).query, "xt"):
+        name = topic[9:] if lower(topic[:9]) == "urn:btih:" else ""
+        if re.fullmatch("[0-9A-Fa-f]{40}", name):
+            return name.lower()
+        if re.fullmatch("[A-Za-z2-7]{32}", name):
+            try:
+                return base64.b32decode(name.upper()).hex()
+            except binascii.Error:
+                continue
+    return ""

@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS, PROCESS_OPTIONS
-from ariacluster.domain.aria2_options import ALLOWED, REFUSED
+from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, PROCESS_OPTIONS, REFUSED
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import fit
 from ariacluster.domain.pasted_links import find_links, have_same_name

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable, by_code
+from ariacluster.domain.errors import AriaClusterError, by_code
 from ariacluster.messages import parse
 
 CONTENT_TYPE = "application/problem+json"
@@ -44,15 +44,6 @@ def error_of(status: int, body: bytes) -> AriaClusterError:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return AriaClusterError("client.status", status=status)
     return error_from(problem)
-
-
-def error_of_peer(status: int, body: bytes) -> AriaClusterError:
-    """Return the error in the response of another node. Its internal errors are not ours: it is unavailable."""
-    error = error_of(status, body)
-    if error.status != 500:
-        return error
-    by_status = {kind.status: kind for kind in (InvalidInput, NotFound, Conflict)}  # a response to HEAD has no body
-    return by_status.get(status, Unavailable)(error.message)
 
 
 def error_from(problem: Problem) -> AriaClusterError:

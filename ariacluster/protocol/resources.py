@@ -11,7 +11,6 @@ from datetime import date, datetime
 import msgspec
 
 from ariacluster.domain.task import Copies
-from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.protocol.problems import Problem
 
 
@@ -297,6 +296,17 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     ui_port: int = 0
     download_folder: str = ""
     problem_code: str = ""
+
+
+# The nodes also store this in the log and in snapshots.
+class DayUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """Bytes of one `day` (YYYY-MM-DD). `nodes`, `tags`: downloaded, by name and by `KEY=VALUE`. `uplinks`: downloaded and
+    uploaded. An empty name stands for all that are not listed."""
+
+    day: str
+    nodes: dict[str, int] = {}
+    tags: dict[str, int] = {}
+    uplinks: dict[str, int] = {}
 
 
 class UplinkResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,7 +18,6 @@ from ariacluster.domain.settings import (
     settings_hash,
 )
 from ariacluster.domain.speed_limit import parse_hours
-from ariacluster.domain.traffic_usage import parse_caps
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import find_zone
 from ariacluster_node.events.history_query import parse_kind
@@ -27,6 +26,7 @@ from ariacluster_node.state import delivery_rules
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.traffic_usage import parse_caps
 
 DEFAULTS = ClusterSettings()
 

@@ -4,11 +4,12 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, host_port
 from ariacluster.messages import to_text
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.serializers import event_message
+from ariacluster_node.state.api_resources import event_message
+from ariacluster_node.state.history import Entry
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.logs import printable
 

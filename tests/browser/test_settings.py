@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import pytest
 from playwright.async_api import Browser, async_playwright, expect
 
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from tests.support.browser import FLAGS, LOAD_TIMEOUT_MS, Watched, chromium, find_chromium, visiting
 from tests.support.demo import webapp
 from tests.support.demo_cluster import DemoCluster

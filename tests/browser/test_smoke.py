@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from playwright.async_api import Browser, expect
 
 from ariacluster import units
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster_ui.i18n import TEXTS
 from tests.support import ports
 from tests.support.browser import Theme, chromium, visiting

@@ -5,13 +5,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ariacluster.domain.member import Member, Progress, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, Fail
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

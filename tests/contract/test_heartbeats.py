@@ -13,13 +13,13 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, NoLeader, PayloadTooLarge, Unavailable
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.protocol.routes import PEER_KEY, PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
 from ariacluster_node.cluster import peer_client as peer_client_module
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
 from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode, peer_token
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.heartbeats import LeaderStream
 from tests.support import serving
 from tests.support.fake_site import WELCOME, FakeSite, SiteNode, turns, until

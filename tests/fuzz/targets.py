@@ -4,7 +4,6 @@ from collections.abc import Callable
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.domain.metalink import V3, V4, read_metalink
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol import input_file
@@ -14,6 +13,7 @@ from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Pause, Proposal
 from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.system.status_report import Progress, StatusReport
 
 Reader = Callable[[bytes], object]
 

@@ -16,12 +16,12 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.mdns.service_info import entry_name, from_txt, to_txt
 from ariacluster_node.cluster.peer_messages import ReportFrame, encode, peer_token
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.integration.test_attacks import admitted, serves
 from tests.integration.test_raft_hostile import Rogue, secret_of
 from tests.support import nodes

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.aria2_options import SELECT_FILE, selected_size
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_selection import SELECT_FILE, selected_size
 from ariacluster.domain.metalink import V4, read_metalink
 from ariacluster.domain.torrent import Bencode, read_torrent
 from tests.support.torrent import Bencodable, bencode

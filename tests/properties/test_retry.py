@@ -3,13 +3,14 @@
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.member import Member, NodeView, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import TaskSpec, TaskState
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
 from ariacluster_node.state.retry import CAUSES, MAX_OUTAGE_MS, cause
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.system.status_report import NodeView, StatusReport
 
 HOUR_MS = 3_600_000
 MOST_IN_AN_HOUR = 100

@@ -7,8 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ariacluster.domain.member import Member, NodeView, Progress, StatusReport
-from ariacluster.domain.origin_servers import origins_of, wanted_connections
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
 from ariacluster.messages import to_text
@@ -27,9 +26,11 @@ from ariacluster_node.state.commands import (
     Submit,
     UpdateSettings,
 )
+from ariacluster_node.state.origin_servers import origins_of, wanted_connections
 from ariacluster_node.state.queue import overtakes
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 from tests.support.invariants import Witness
 
 from .strategies import NODE_TIMEOUT, POLICIES, Author, Step, histories, members, specs

@@ -10,14 +10,14 @@ import msgspec
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Member, NodeLimits, NodeView, Progress, StatusReport
-from ariacluster.domain.origin_servers import origins_of
+from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import Strategy
 from ariacluster.domain.task import Priority, spec_hash
 from ariacluster.messages import to_text
 from ariacluster.units import format_wait
 from ariacluster_node.scheduler.decisions import candidates, decide
 from ariacluster_node.scheduler.placement import explain, origin_wait_reason
+from ariacluster_node.state.api_resources import event_message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Cancel,
@@ -44,7 +44,8 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
-from ariacluster_node.state.serializers import event_message
+from ariacluster_node.state.origin_servers import origins_of
+from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.worker.reconcile import DeleteStaging, ReportFailed
 from tests.support.invariants import Witness
 from tests.support.node_model import NodeModel, result_of

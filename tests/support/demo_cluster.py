@@ -15,9 +15,8 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, TaskNotFound
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import name_of_url
-from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.protocol import events, problems, routes
 from ariacluster.protocol.requests import (
     BatchRequest,
@@ -37,6 +36,7 @@ from ariacluster.protocol.resources import (
     BatchItem,
     BatchResult,
     BulkResult,
+    DayUsage,
     LiveFile,
     LiveResource,
     LiveServer,

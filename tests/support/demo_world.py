@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidTransition
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.speed_limit import current_limit, is_slow
 from ariacluster.domain.task import TRANSITIONS
@@ -30,7 +30,8 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import week_minute
-from ariacluster_node.state.serializers import history_entry
+from ariacluster_node.state.api_resources import history_entry
+from ariacluster_node.state.history import Entry
 
 STARS = [
     "atlas",

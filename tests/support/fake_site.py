@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.member import Member, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
@@ -24,6 +24,7 @@ from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.wiring import Adapters, Wiring
 
 from .fake_clock import FakeClock

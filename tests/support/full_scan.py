@@ -5,9 +5,9 @@ from collections import Counter
 
 from sortedcontainers import SortedDict
 
-from ariacluster.domain.duplicates import identities
 from ariacluster.domain.task import ASSIGNED, MAX_FAILURES, Task, TaskSpec, TaskState
 from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState
+from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
 from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
 

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.origin_servers import Hold
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     ASSIGNED,
@@ -64,6 +63,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.origin_servers import Hold
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.credentials import with_links
 from tests.support.full_scan import DAY_MS, check, derived, fetched, servers

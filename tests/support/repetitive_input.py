@@ -24,6 +24,7 @@ PARSERS = (
     *(f"ariacluster.{name}" for name in ("domain", "protocol", "units", "messages", "time_zones")),
     *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "system.credentials", "system.peer_addresses")),
     *(f"ariacluster_node.{name}" for name in ("aria2.document_file", "aria2.http_validators", "cluster.peer_messages")),
+    "ariacluster_node.aria2.error_pages",
 )
 """The modules whose functions can be called with any text, because they have no side effects."""
 

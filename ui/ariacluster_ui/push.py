@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from nicegui import Client
 
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.events import PERIOD
 from ariacluster_ui import quotas
 from ariacluster_ui.presenters import activity, cluster, nodes, tasks

@@ -10,7 +10,7 @@ from ariacluster.cli.commands.completion import complete_nodes, complete_tasks
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.messages import to_text
 from ariacluster.protocol.events import Hello, History
 from ariacluster.protocol.resources import HistoryEntry

@@ -20,7 +20,6 @@ from ariacluster.protocol.browser_headers import (
     relayed_file_headers,
     relayed_request_headers,
 )
-from ariacluster.protocol.problems import error_of_peer
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api import limits
 from ariacluster_node.api.peers import is_from_member
@@ -36,7 +35,7 @@ from ariacluster_node.api.route_declarations import (
     integer,
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
-from ariacluster_node.cluster.peer_client import PeerResponse
+from ariacluster_node.cluster.peer_client import PeerResponse, error_of_peer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
 

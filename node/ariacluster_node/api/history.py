@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
 from ariacluster_node.api.request_parsing import check_query, int_param, split_commas

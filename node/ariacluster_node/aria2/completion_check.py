@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import structlog
 
-from ariacluster.domain.aria2_options import SELECT_FILE
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
+from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.messages import message
 from ariacluster_node.aria2 import workarounds
 from ariacluster_node.aria2.download_options import Aria2Job

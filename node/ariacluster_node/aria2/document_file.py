@@ -7,9 +7,9 @@ from posixpath import splitext
 
 import msgspec
 
-from ariacluster.domain.aria2_options import padding_of
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit
+from ariacluster.domain.file_selection import padding_of
 from ariacluster.domain.metalink import read_metalink, rewrite
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent

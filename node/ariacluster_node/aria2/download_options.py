@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.aria2_options import SELECT_FILE, exclude_padding
 from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit, to_file_name
+from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.routes import OUTGOING

@@ -19,12 +19,12 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from ariacluster.domain.errors import ConfigError
-from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
 from ariacluster.protocol.allowed_networks import is_local, is_this_machine
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.aria2.http_validators import validator_of
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.credentials import is_trusted, public_headers, public_link
 

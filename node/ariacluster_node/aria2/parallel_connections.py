@@ -10,11 +10,11 @@ starts with each link once and gets duplicates later.
 from collections.abc import Mapping
 from typing import Any
 
-from ariacluster.domain.origin_servers import has_token
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.rpc import Call
+from ariacluster_node.system.credentials import has_token
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""

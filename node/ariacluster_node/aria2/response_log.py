@@ -13,10 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from ariacluster.domain import error_pages
 from ariacluster.domain.pasted_links import clean_link
 from ariacluster.domain.url_parser import decoded, split
-from ariacluster_node.aria2 import http_validators
+from ariacluster_node.aria2 import error_pages, http_validators
 from ariacluster_node.aria2.http_validators import retry_after_of, validator_of
 from ariacluster_node.system.clock import Clock
 

@@ -4,15 +4,10 @@ import re
 
 from msgspec.structs import replace
 
-from ariacluster.domain.file_names import (
-    MAX_PARTIAL_NAME_BYTES,
-    name_after_redirect,
-    name_from_header,
-    portable,
-    to_file_name,
-)
+from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, name_from_header, portable, to_file_name
+from ariacluster.domain.file_types import is_binary
 from ariacluster.domain.task import FailureKind
-from ariacluster.domain.url_parser import PORTS, decoded, fields, split
+from ariacluster.domain.url_parser import PORTS, decoded, fields, lower, split
 from ariacluster_node.aria2.download_options import (
     DEFAULT_NAME,
     Aria2Job,
@@ -25,7 +20,10 @@ from ariacluster_node.aria2.egress_proxy import Refusal
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.response_log import REFUSED_STATUS, Response, ResponseLog
 from ariacluster_node.state import retry
-from ariacluster_node.system.credentials import is_trusted
+from ariacluster_node.system.credentials import has_token, is_trusted
+
+SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
+"""Extensions of server-side scripts, which say nothing about the file that they send."""
 
 MAX_RESTARTS = 20
 """As many as the redirects that aria2 follows."""
@@ -191,3 +189,16 @@ def with_cause(job: Aria2Job, download: Download, refusal: Refusal | None) -> Do
         # The address behind the redirect has expired. The next attempt follows the link again.
         return replace(download, error_code=_UNKNOWN_ERROR, error_message="")
     return download
+
+
+def name_after_redirect(link: str, saved_as: str) -> str:
+    """Choose between the name in a link and the one in the address that it redirects to, which is often only a hash."""
+    name = to_file_name(decoded(split(link).path))
+    if is_binary(saved_as) and not is_binary(name) and not has_token(saved_as):
+        return saved_as  # the link ends in a version number or the name of a page
+    return saved_as if not name or (_has_type(saved_as) and not _has_type(name)) else name
+
+
+def _has_type(name: str) -> bool:
+    found = re.search(r".\.([^\W_]{1,16})$", name)
+    return found is not None and lower(found[1]) not in SCRIPTS

@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS, PROCESS_OPTIONS, OptionValue, number, size
-from ariacluster.domain.aria2_options import ALLOWED, SELECT_FILE, parse_ranges
+from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, PROCESS_OPTIONS, OptionValue, number, size
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import settings_hash
 from ariacluster.domain.task import Task, TaskSpec

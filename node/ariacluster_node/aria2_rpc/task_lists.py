@@ -2,13 +2,13 @@
 
 from sortedcontainers import SortedList
 
-from ariacluster.domain.member import Progress
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.query import SortIndex
 
 MAX_STOPPED = 1_000

@@ -12,19 +12,18 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.aria2_options import selected_numbers
-from ariacluster.domain.duplicates import info_hash_of
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.member import Progress
+from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.task import FINAL, Document, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
-from ariacluster.domain.url_parser import fields, split
+from ariacluster.domain.url_parser import fields, info_hash_of, split
 from ariacluster.messages import to_text
 from ariacluster.protocol.resources import LiveResource, LiveServer
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.options import ROOT, absolute_folder
 from ariacluster_node.aria2_rpc.task_lists import TaskLists, is_active
 from ariacluster_node.system.credentials import redact_tracker, redact_url
+from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.uploads import Documents
 
 Struct = dict[str, Any]

@@ -12,7 +12,6 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.member import NodeView, Progress, StatusReport
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.raft.interface import ConsensusStatus
@@ -20,6 +19,7 @@ from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unr
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
+from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 
 log = structlog.get_logger()
 

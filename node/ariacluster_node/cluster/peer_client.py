@@ -12,11 +12,19 @@ import msgspec
 from aiohttp.connector import Connection
 from yarl import URL
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, PayloadTooLarge, Unavailable, by_code
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Conflict,
+    InvalidInput,
+    NotFound,
+    PayloadTooLarge,
+    Unavailable,
+    by_code,
+)
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes
 from ariacluster.protocol.allowed_networks import LOOPBACK, contains, ip_of
-from ariacluster.protocol.problems import error_of_peer
+from ariacluster.protocol.problems import error_of
 from ariacluster.protocol.requests import TransferRequest
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_messages import (
@@ -469,3 +477,12 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
 
 def _no_answer(api_address: str, error: Exception) -> Unavailable:
     return Unavailable("peer.unreachable", address=api_address, error=str(error) or "client.timed_out")
+
+
+def error_of_peer(status: int, body: bytes) -> AriaClusterError:
+    """Return the error in the response of another node. Its internal errors are not ours: it is unavailable."""
+    error = error_of(status, body)
+    if error.status != 500:
+        return error
+    by_status = {kind.status: kind for kind in (InvalidInput, NotFound, Conflict)}  # a response to HEAD has no body
+    return by_status.get(status, Unavailable)(error.message)

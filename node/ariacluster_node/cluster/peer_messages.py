@@ -11,8 +11,8 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import StatusReport
 from ariacluster_node.storage.interface import Partial
+from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
 

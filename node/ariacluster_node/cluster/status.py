@@ -3,7 +3,6 @@
 from collections import defaultdict
 
 from ariacluster.domain.errors import NotReady
-from ariacluster.domain.member import NodeView
 from ariacluster.domain.speed_limit import current_limit, is_slow
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster.messages import message, to_text
@@ -23,9 +22,10 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.state.api_resources import node_resource
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import node_resource
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.status_report import NodeView
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED))
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""

@@ -1,14 +1,15 @@
-"""Read and follow the history of events, which is part of the table (`domain.history`)."""
+"""Read and follow the history of events, which is part of the table (`state.history`)."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster.protocol.routes import DEFAULT_LIMIT
+from ariacluster_node.state.api_resources import history_entry
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import history_entry
 from ariacluster_node.state.state_machine import ApplyResult
 
 Watcher = Callable[[Sequence[Entry]], None]

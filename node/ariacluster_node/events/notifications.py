@@ -13,13 +13,13 @@ from urllib.parse import unquote
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
-from ariacluster.domain.history import Entry
 from ariacluster.messages import message, to_text
 from ariacluster_node.events.notification_sender import NotificationSender, SendMessage
+from ariacluster_node.state.api_resources import event_message
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import event_message
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.concurrency import WakeEvent
 

@@ -13,8 +13,6 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, NotReady, Overloaded
-from ariacluster.domain.history import Entry
-from ariacluster.domain.member import Progress
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
@@ -22,10 +20,12 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.state.api_resources import history_entry
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import history_entry
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.actions import TaskActions
 
 log = structlog.get_logger()

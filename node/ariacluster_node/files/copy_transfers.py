@@ -15,7 +15,7 @@ from typing import TypeVar
 import msgspec
 import structlog
 
-from ariacluster.domain import aria2_option_values
+from ariacluster.domain import aria2_options
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable, explain
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
@@ -372,7 +372,7 @@ class CopyDownloader:
         self._aria2.on_change(callback)
 
     def _receiver(self, job: Job) -> FileReceiver:
-        limit = int(aria2_option_values.size().normalize(job.options.get("max-download-limit", "0")))
+        limit = int(aria2_options.size().normalize(job.options.get("max-download-limit", "0")))
         throttles = (Throttle(lambda: limit), self._throttle)
         incoming = IncomingFolder(job.folder)
         # A job with links can get its file from the origin instead.

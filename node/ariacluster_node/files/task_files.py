@@ -13,9 +13,9 @@ from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesR
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import offline_message
 from ariacluster_node.storage.interface import FileToZip, PublishedFile
 from ariacluster_node.storage.published_files import LocalFile, PublishedFiles
 from ariacluster_node.system.response_budget import fitting

@@ -14,8 +14,6 @@ import msgspec
 from sortedcontainers import SortedList
 
 from ariacluster.domain.errors import TaskGuard
-from ariacluster.domain.member import NodeView, StatusReport
-from ariacluster.domain.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
@@ -31,7 +29,9 @@ from ariacluster_node.scheduler.placement import (
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Move, Release, UseSpare
+from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, overtakes
+from ariacluster_node.system.status_report import NodeView, StatusReport
 
 MAX_COMMANDS = 64
 """Commands per decision. Each has about 200 bytes, so a proposal stays well below 32 KB."""

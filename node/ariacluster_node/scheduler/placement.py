@@ -7,15 +7,15 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ariacluster.domain.member import NodeView
-from ariacluster.domain.origin_servers import Access, origins_of
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.origin_servers import Access, origins_of
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS
+from ariacluster_node.system.status_report import NodeView
 
 PREFETCH_TASKS = 2
 """Tasks assigned to a node beyond its slots, so that aria2 can start the next one before another log entry is

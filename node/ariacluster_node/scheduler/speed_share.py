@@ -1,6 +1,9 @@
-"""This node's share of the cluster's speed limit."""
+"""Divide the cluster's speed limit among the nodes."""
 
-from ariacluster.domain.speed_limit import Use, current_limit, divide
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from ariacluster.domain.speed_limit import current_limit
 from ariacluster.time_zones import week_minute
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.state.replica import Replica
@@ -8,6 +11,48 @@ from ariacluster_node.system.clock import Clock
 
 SHARE_VALID_S = 5.0
 """Seconds for which a share applies. Then the node takes an equal one, with which all nodes together keep the limit."""
+
+RESERVE = 0.1
+"""Part of the limit that is divided equally, so that any node can start a download at once."""
+
+FULL_USE = 0.85
+"""A node that uses this much of its share could use more."""
+
+HEADROOM = 1.25
+"""Other nodes get their current speed times this."""
+
+
+class Use(NamedTuple):
+    """How much a node downloads, and its share of the limit so far (bytes/s)."""
+
+    speed: int
+    share: int
+    is_downloading: bool
+
+
+def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
+    """Return the share of each node. Together they are never more than `limit`, which must not be 0.
+
+    Nodes that can't use their share leave the rest to the others.
+    """
+    if not nodes:
+        return {}
+    reserve = limit * RESERVE / len(nodes)
+    shares = dict.fromkeys(nodes, reserve)
+    left = limit - reserve * len(nodes)
+
+    def wanted(node: str) -> float:
+        use = nodes[node]
+        if not use.is_downloading:
+            return 0.0
+        return float("inf") if use.speed >= FULL_USE * use.share else use.speed * HEADROOM
+
+    by_need = sorted(nodes, key=lambda node: (wanted(node), node))
+    for i, node in enumerate(by_need):
+        part = min(wanted(node), left / (len(by_need) - i))
+        shares[node] += part
+        left -= part
+    return {node: max(1, int(share + left / len(nodes))) for node, share in shares.items()}
 
 
 class SpeedShares:

@@ -8,10 +8,9 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import settings_hash
-from ariacluster.domain.traffic_usage import add_usage, merge_usage
 from ariacluster.messages import message
 from ariacluster_node.state import deadlines, merge
 from ariacluster_node.state.cluster_state import ClusterState
@@ -40,6 +39,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.state.traffic_usage import add_usage, merge_usage
 
 
 def _register(state: ClusterState, command: Register, at: int) -> Outcome:

@@ -13,15 +13,16 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 from sortedcontainers import SortedDict
 
-from ariacluster.domain.duplicates import identities
-from ariacluster.domain.history import History, Kind, Note
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TRANSITIONS, Task, TaskSpec, TaskState, spec_size
-from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.messages import message
+from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.commands import Outcome, Refusal
+from ariacluster_node.state.duplicates import identities
+from ariacluster_node.state.history import History, Note
+from ariacluster_node.state.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
 from ariacluster_node.system.node_info import Membership
 

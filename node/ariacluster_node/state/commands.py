@@ -9,11 +9,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, Result, Task, TaskSpec
-from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.state.history import Entry
 from ariacluster_node.system.node_info import Membership
 
 

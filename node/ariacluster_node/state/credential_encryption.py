@@ -16,9 +16,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from ariacluster.domain import task_validation
 from ariacluster.domain.errors import InvalidInput, NotReady, Unavailable
 from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task_validation import validate_size
+from ariacluster_node.state.duplicates import identities
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.snapshot import Snapshot
 from ariacluster_node.system import credentials as domain
 
@@ -62,7 +64,7 @@ class CredentialStore:
         """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
         encrypted = domain.map_secrets(spec, lambda secret: self._encrypt_secret(self._own_key(), secret))
         if encrypted is not spec:
-            task_validation.check_stored(encrypted, spec)
+            check_stored(encrypted, spec)
         return encrypted
 
     def decrypt(self, spec: TaskSpec) -> TaskSpec:
@@ -117,3 +119,15 @@ class CredentialStore:
             return decrypt_text(key, secret.removeprefix(domain.MARK))
         except Unavailable:
             raise InvalidInput("input.foreign_secret") from None
+
+
+def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
+    """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
+    validate_size(stored)
+    # The query of a link may have encrypted tokens.
+    files = [{link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request)]
+    if origins_of(stored) != origins_of(request) or files[0] != files[1]:
+        raise InvalidInput(
+            "input.ambiguous_login",
+            field="url",
+        )

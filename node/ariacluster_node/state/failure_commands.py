@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, origins_of
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import retry
 from ariacluster_node.state import retry as aria2_errors
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, origins_of
 
 MAX_HOLD_MS = 24 * 3_600_000
 """Longest time that an origin can be on hold, whatever it asks for."""

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
 
-from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import Priority, Task
+from ariacluster_node.state.origin_servers import origins_of
 
 AGE_MS = 30 * 60_000
 """Head start per priority level in ms. A task of higher priority overtakes those that were submitted up to this much

@@ -6,10 +6,10 @@ Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides 
 import re
 from typing import NamedTuple
 
-from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, origins_of
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.messages import message
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, origins_of
 
 WRONG_CHECKSUM = 32
 """aria2's code for a file that does not match its checksum."""

@@ -12,14 +12,14 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.history import Entry
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import Hold, Outage
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec, TaskState
-from ariacluster.domain.traffic_usage import DayUsage
+from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.cluster_state import ClusterState, check_indexable
 from ariacluster_node.state.commands import Outcome
+from ariacluster_node.state.history import Entry
+from ariacluster_node.state.origin_servers import Hold, Outage
 from ariacluster_node.system.node_info import Membership
 
 SCHEMA = 8

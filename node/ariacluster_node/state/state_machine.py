@@ -8,13 +8,14 @@ the other commands of its proposal still apply. Nothing called by `apply` may de
 or a library; tests/properties compares the results.
 """
 
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ariacluster.domain.history import Entry
 from ariacluster.domain.task import LATEST_MS
 from ariacluster_node.state import cluster_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
 from ariacluster_node.state.commands import AttemptCommand, Command, FilesDeleted, Outcome, Proposal, Refusal, Submit
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
 
 MAX_REMEMBERED_PROPOSALS = 65_536
@@ -26,7 +27,11 @@ FAULT = Refusal("internal", "refused.bug")
 TASK_HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS
 """Handlers of the commands that need an existing task."""
 
-HANDLERS = cluster_commands.HANDLERS | {Submit: task_commands.submit, FilesDeleted: file_commands.files_deleted}
+HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    Submit: task_commands.submit,
+    FilesDeleted: file_commands.files_deleted,
+    **cluster_commands.HANDLERS,
+}
 
 
 class ApplyResult(NamedTuple):

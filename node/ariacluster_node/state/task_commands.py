@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.origin_servers import hash_links, origins_of
 from ariacluster.domain.task import (
     FINAL,
     NO_DATA,
@@ -49,6 +48,7 @@ from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.file_commands import add_location, original_of, source_for, without_files
 from ariacluster_node.state.locations import holders_of, size_of
+from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.system import credentials
 

@@ -10,7 +10,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import Unavailable, UnknownOutcome, UnsupportedCommand, explain
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import shorten
 from ariacluster_node.state import retry

@@ -1,6 +1,6 @@
 """The events that commands about tasks add to the history."""
 
-from ariacluster.domain.history import Kind, Note
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.state.commands import (
     Assign,
@@ -23,6 +23,7 @@ from ariacluster_node.state.commands import (
     UseSpare,
     Withdraw,
 )
+from ariacluster_node.state.history import Note
 
 KIND_BY_COMMAND: dict[type, Kind] = {
     Submit: Kind.TASK_SUBMITTED,

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 import msgspec
 import platformdirs
 
-from ariacluster.domain.aria2_option_values import PROXY, is_proxy
+from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission

@@ -7,7 +7,6 @@ import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member, Progress
-from ariacluster.domain.origin_servers import allowed_connections
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.messages import message
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch
@@ -18,10 +17,11 @@ from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
+from ariacluster_node.state.api_resources import location_resource, offline_message, task_resource
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Submit
 from ariacluster_node.state.locations import holders_of, locations_of, size_of, stored_bytes
+from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.serializers import location_resource, offline_message, task_resource
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.tasks.submit import Submissions
 

@@ -3,7 +3,8 @@
 from itertools import islice
 from pathlib import PurePosixPath
 
-from ariacluster.domain.aria2_options import may_seed, selected_numbers
+from ariacluster.domain.aria2_options import may_seed
+from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.resources import LiveFile, LiveResource, LiveServer

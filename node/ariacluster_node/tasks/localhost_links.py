@@ -14,13 +14,13 @@ import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.protocol.allowed_networks import ip_of, is_own_name, is_this_machine
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.cluster.data_folder import Permission
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.replica import Replica
 
 HOSTS_FILE = Path("/etc/hosts")

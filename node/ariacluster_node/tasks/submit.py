@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from ariacluster.domain import aria2_options, task_validation
+from ariacluster.domain import file_selection, task_validation
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
@@ -319,7 +319,7 @@ class Submissions:
 
     async def _size_of(self, new: TaskSpec, old: TaskSpec) -> int | None:
         """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""
-        if aria2_options.same_selection(new.options, old.options):
+        if file_selection.same_selection(new.options, old.options):
             return None
         if new.document is not None:
             return await self._documents.size_of(new.document, new.options)

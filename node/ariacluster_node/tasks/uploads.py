@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 import structlog
 
-from ariacluster.domain import aria2_options
+from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, digest_of
@@ -241,7 +241,7 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
         files = read_metalink(data).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
         links, has_passkey = [url for file in files for url in file.urls], False
-    size = aria2_options.selected_size(lengths, options)
+    size = file_selection.selected_size(lengths, options)
     return Document(
         kind=kind,
         digest=digest_of(data),

@@ -6,15 +6,15 @@ from typing import Any
 
 import structlog
 
-from ariacluster.domain import error_pages
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable, UnknownOutcome
-from ariacluster.domain.origin_servers import origins_of
 from ariacluster.domain.task import FailureKind, Task, TaskState
 from ariacluster.domain.task_validation import is_document, is_one_file
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
+from ariacluster_node.aria2 import error_pages
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
+from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder

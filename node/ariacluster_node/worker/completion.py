@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 import structlog
 
-from ariacluster.domain import error_pages
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
+from ariacluster_node.aria2 import error_pages
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed

@@ -10,7 +10,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
-from ariacluster.domain.member import Member, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.membership import LocalNode
@@ -21,6 +21,7 @@ from ariacluster_node.scheduler.speed_share import SpeedShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
 from ariacluster_node.system.machine import Machine
+from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()

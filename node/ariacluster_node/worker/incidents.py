@@ -10,12 +10,13 @@ from typing import NamedTuple
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.history import MAX_DETAIL_CHARS, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.messages import message, shorten, to_text
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.state.commands import RecordIncident
+from ariacluster_node.state.history import MAX_DETAIL_CHARS
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 from ariacluster_node.worker.worker import STARTING, Worker

@@ -11,11 +11,10 @@ from typing import NamedTuple
 
 import structlog
 
-from ariacluster.domain import error_pages
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import is_document
-from ariacluster_node.aria2 import http_validators
+from ariacluster_node.aria2 import error_pages, http_validators
 from ariacluster_node.aria2.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest

@@ -5,13 +5,13 @@ from collections.abc import Awaitable
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.origin_servers import hash_links
 from ariacluster.domain.task import FailureKind, Result, Task, name_of
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, UseOrigin
+from ariacluster_node.state.origin_servers import hash_links
 from ariacluster_node.state.retry import DISK_FULL
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, attempt_failed
 from ariacluster_node.storage.interface import Receipt

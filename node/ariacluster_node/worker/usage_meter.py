@@ -8,14 +8,14 @@ from datetime import date, timedelta
 
 from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
 from ariacluster.domain.task import Task
-from ariacluster.domain.traffic_usage import DayUsage, add_counts, cap_of, uplink_of, used_since
 from ariacluster.messages import message
-from ariacluster.protocol.resources import StatisticsResource, UplinkResource
+from ariacluster.protocol.resources import DayUsage, StatisticsResource, UplinkResource
 from ariacluster.time_zones import local_time
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.commands import RecordUsage
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.traffic_usage import add_counts, cap_of, uplink_of, used_since
 from ariacluster_node.system.clock import Clock
 
 RECORD_INTERVAL_S = 10.0

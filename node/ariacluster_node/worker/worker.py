@@ -12,7 +12,7 @@ import structlog
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
-from ariacluster.domain.member import Member, Progress
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster.messages import message, to_text
 from ariacluster_node.aria2.crashes import AttemptRef
@@ -24,6 +24,7 @@ from ariacluster_node.state.retry import BAD_OPTION
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
+from ariacluster_node.system.status_report import Progress
 from ariacluster_node.worker import reconcile
 from ariacluster_node.worker import reports as worker_reports
 from ariacluster_node.worker.actions import ActionRunner

@@ -10,10 +10,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.member import Member, Progress, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster_node.events import subscriptions
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support import serving
 from tests.support.fake_site import ROOM, SPEC, FakeSite, SiteNode, until
 

@@ -8,13 +8,13 @@ import pytest
 from prometheus_client.openmetrics import parser as open_metrics
 from prometheus_client.parser import text_string_to_metric_families as plain
 
-from ariacluster.domain.member import StatusReport
 from ariacluster.domain.task import FailureKind, Result
 from ariacluster_node.api import metrics
 from ariacluster_node.api.limits import running_server
 from ariacluster_node.api.metrics import Counters
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import StatusReport
 from tests.support.docs import DOCS
 from tests.support.fake_site import SPEC, FakeSite, until
 

@@ -8,12 +8,13 @@ import aiohttp
 import pytest
 
 from ariacluster.domain.errors import UnknownOutcome
-from ariacluster.domain.member import Member, NodeLimits, StatusReport
+from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.protocol.routes import STALE
 from ariacluster_node.state import replica as replica_module
 from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Submit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
 from tests.support import serving
 from tests.support.fake_site import SPEC, FakeSite, SiteNode, turns

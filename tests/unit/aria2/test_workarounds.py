@@ -2,12 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.aria2.response_log import Response
-from ariacluster_node.aria2.workarounds import MAX_RESTARTS, corrected, name_of, with_cause
+from ariacluster_node.aria2.workarounds import MAX_RESTARTS, corrected, name_after_redirect, name_of, with_cause
 from ariacluster_node.state import retry
 
 JOB = Aria2Job.of(Job(gid="a", urls=("http://one/get",), folder=Path("/f")))
@@ -32,3 +33,17 @@ def test_redirect_loop_ends() -> None:
 def test_target_of_a_redirect_that_expires_is_retried() -> None:
     download = with_cause(replace(JOB, urls=("http://two/signed",)), replace(NOT_FOUND, completed=1), None)
     assert retry.cause(download.error_code, download.error_message).retryable
+
+
+@pytest.mark.parametrize(
+    ("in_link", "in_target", "name"),
+    [
+        ("1.2.3", "app-1.2.3.zip", "app-1.2.3.zip"),
+        ("download.html", "app.zip", "app.zip"),
+        ("get.ashx", "table.csv", "table.csv"),
+        ("model.ckpt", "9e3510c29e3510c2.bin", "model.ckpt"),
+        ("app.zip", "blob.bin", "app.zip"),
+    ],
+)
+def test_redirect_keeps_the_name_that_describes_the_file(in_link: str, in_target: str, name: str) -> None:
+    assert name_after_redirect(f"http://a/{in_link}", in_target) == name

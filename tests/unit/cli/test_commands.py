@@ -15,7 +15,7 @@ from ariacluster.cli.cluster_view import StatusDocument
 from ariacluster.cli.main import build
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import NoLeader, Overloaded
-from ariacluster.domain.member import NodeLimits, StatusReport
+from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Priority, TaskSpec
 from ariacluster.protocol.problems import Problem
@@ -35,6 +35,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.system.status_report import StatusReport
 from tests.support.cli import Ran, Run
 from tests.support.fake_consensus import FakeCluster, FakeConsensus
 from tests.support.fake_site import WELCOME

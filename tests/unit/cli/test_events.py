@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ariacluster.cli.commands import events
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_node.state.commands import Cancel, RecordIncident
 from tests.support.cli import Ran, Run, launch

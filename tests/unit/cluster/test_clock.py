@@ -1,12 +1,12 @@
 import msgspec
 import pytest
 
-from ariacluster.domain.member import StatusReport
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.cluster.clock import CONFIRMATION_S, ClusterClock
 from ariacluster_node.state import deadlines
 from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.system.status_report import StatusReport
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 

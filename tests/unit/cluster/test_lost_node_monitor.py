@@ -3,13 +3,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from ariacluster.domain.history import Kind
-from ariacluster.domain.member import StatusReport
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster import node_liveness
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import StatusReport
 from tests.support.fake_site import FakeSite, SiteNode, until
 
 TIMEOUT, FORGET = 20.0, 100.0

@@ -10,8 +10,8 @@ from ariacluster.domain.errors import ClusterMerging, Conflict, InvalidInput, No
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, TaskSpec
-from ariacluster.domain.traffic_usage import DayUsage
 from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S

@@ -6,7 +6,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster_node.cluster.peer_messages import (
     Overview,
     ReceivedReport,
@@ -15,6 +14,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
+from ariacluster_node.system.status_report import Progress, StatusReport
 
 REPORT = StatusReport(node="n", cpu=1.5, problem="früh 🦀", tasks={"t": Progress(attempt=2, completed=5, active=True)})
 

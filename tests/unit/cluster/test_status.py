@@ -3,12 +3,13 @@ import asyncio
 import pytest
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
-from ariacluster.domain.member import Member, NodeLimits, StatusReport
+from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.state.commands import Assign, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.status_report import StatusReport
 from tests.support.fake_site import SPEC, FakeSite, SiteNode, until
 
 A = "a" * 16

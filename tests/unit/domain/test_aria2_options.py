@@ -2,8 +2,7 @@
 
 import re
 
-from ariacluster.domain.aria2_option_values import DOWNLOAD_OPTIONS
-from ariacluster.domain.aria2_options import ALLOWED, REFUSED
+from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, REFUSED
 from ariacluster.messages import to_text
 
 

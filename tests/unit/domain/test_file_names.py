@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.file_names import fit, name_after_redirect, name_from_header, numbered, to_file_name
+from ariacluster.domain.file_names import fit, name_from_header, numbered, to_file_name
 
 
 @pytest.mark.parametrize(
@@ -84,20 +84,6 @@ def test_any_header_gives_one_usable_file_name(header: bytes) -> None:
     assert name not in (".", "..")
     assert len(name.encode()) <= 255
     assert to_file_name(name) == name
-
-
-@pytest.mark.parametrize(
-    ("in_link", "in_target", "name"),
-    [
-        ("1.2.3", "app-1.2.3.zip", "app-1.2.3.zip"),
-        ("download.html", "app.zip", "app.zip"),
-        ("get.ashx", "table.csv", "table.csv"),
-        ("model.ckpt", "9e3510c29e3510c2.bin", "model.ckpt"),
-        ("app.zip", "blob.bin", "app.zip"),
-    ],
-)
-def test_redirect_keeps_the_name_that_describes_the_file(in_link: str, in_target: str, name: str) -> None:
-    assert name_after_redirect(f"http://a/{in_link}", in_target) == name
 
 
 def test_numbered_name_fits_despite_a_long_extension() -> None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from ariacluster.domain.aria2_options import (
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_selection import (
     MAX_FILE_NUMBER,
     METALINK_FILTERS,
     exclude_padding,
@@ -10,7 +11,6 @@ from ariacluster.domain.aria2_options import (
     same_selection,
     selected_size,
 )
-from ariacluster.domain.errors import InvalidInput
 
 LENGTHS = (1, 20, 300, 4000)
 

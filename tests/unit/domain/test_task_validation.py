@@ -420,13 +420,3 @@ def test_validated_task_passes_validation_again() -> None:
     task_validation.check_row("0123456789abcdef", spec)
     with pytest.raises(InvalidInput):
         task_validation.check_row("../../../x", spec)
-
-
-def test_stored_link_must_lead_to_the_same_server() -> None:
-    wanted = TaskSpec(urls=("http://me:pw@one/f",))
-    task_validation.check_stored(TaskSpec(urls=("http://me:~sealed@one/f",)), wanted)
-    for changed in ("http://me:~sea/led@one/f", "http://me:~[@[one/f", "http://me:~x@one/g"):
-        with pytest.raises(InvalidInput, match="%40"):
-            task_validation.check_stored(TaskSpec(urls=(changed,)), wanted)
-    with pytest.raises(InvalidInput, match="24 KB"):
-        task_validation.check_stored(TaskSpec(urls=("http://one/" + "x" * task_validation.MAX_SPEC_BYTES,)), wanted)

@@ -4,9 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster_node.state import replica
 from ariacluster_node.state.commands import Assign, RecordLeader, Submit
+from ariacluster_node.state.history import Entry
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 
 A, B = "a" * 16, "b" * 16

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FileEntry, Result, TaskSpec, TaskState
 from ariacluster_node.files import copy_placement

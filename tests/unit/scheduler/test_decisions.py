@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.domain.member import Member, NodeView, Progress, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Priority, TaskSpec, TaskState
 from ariacluster.messages import message, to_text
@@ -28,6 +28,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.state_machine import apply
+from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 
 ANN = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=2)
 BOB = Member(id="b", name="bob", address="192.0.2.2", port=8000, raft_address="192.0.2.2:8002", slots=2)

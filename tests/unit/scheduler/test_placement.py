@@ -5,7 +5,7 @@ import math
 import msgspec
 import pytest
 
-from ariacluster.domain.member import Member, NodeView, StatusReport
+from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import Failure, FailureKind, Task, TaskSpec
 from ariacluster.messages import to_text
@@ -18,6 +18,7 @@ from ariacluster_node.scheduler.placement import (
     explain,
     penalties,
 )
+from ariacluster_node.system.status_report import NodeView, StatusReport
 
 NOW = 1_000_000
 PLAIN = ClusterSettings()

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ariacluster import domain
-from ariacluster.domain.history import History, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskSpec, spec_hash
@@ -47,6 +47,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.state.history import History
 from ariacluster_node.state.state_machine import FAULT, ApplyResult, apply
 from tests.support.invariants import check, derived
 

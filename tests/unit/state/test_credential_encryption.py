@@ -8,9 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput, NotReady, Unavailable
+from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.state.commands import Assign
-from ariacluster_node.state.credential_encryption import CredentialStore, decrypt_text, encrypt_text
+from ariacluster_node.state.credential_encryption import CredentialStore, check_stored, decrypt_text, encrypt_text
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
 from tests.support.fake_site import FakeSite, SiteNode, until, working
@@ -141,3 +143,13 @@ def test_encryption_uses_a_derived_key() -> None:
 
 
 PINNED = "UlMWlj3RbGElPmSYJQWYCpiwcUuDnQ"
+
+
+def test_stored_link_must_lead_to_the_same_server() -> None:
+    wanted = TaskSpec(urls=("http://me:pw@one/f",))
+    check_stored(TaskSpec(urls=("http://me:~sealed@one/f",)), wanted)
+    for changed in ("http://me:~sea/led@one/f", "http://me:~[@[one/f", "http://me:~x@one/g"):
+        with pytest.raises(InvalidInput, match="%40"):
+            check_stored(TaskSpec(urls=(changed,)), wanted)
+    with pytest.raises(InvalidInput, match="24 KB"):
+        check_stored(TaskSpec(urls=("http://one/" + "x" * MAX_SPEC_BYTES,)), wanted)

@@ -2,12 +2,13 @@
 
 import pytest
 
-from ariacluster.domain import history
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, Result, TaskSpec
 from ariacluster.messages import to_text
+from ariacluster_node.state import history
+from ariacluster_node.state.api_resources import event_message, history_entry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -37,8 +38,8 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.log_codec import decode_snapshot, encode_snapshot
-from ariacluster_node.state.serializers import event_message, history_entry
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
 

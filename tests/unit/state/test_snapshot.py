@@ -5,10 +5,10 @@ import pytest
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.origin_servers import Hold
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, TaskState
 from ariacluster_node.state import cluster_state
+from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -29,7 +29,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.log_codec import LARGE_CHUNK, decode_snapshot, encode_snapshot
-from ariacluster_node.state.serializers import task_resource
+from ariacluster_node.state.origin_servers import Hold
 from ariacluster_node.state.snapshot import (
     ITEMS_PER_PART,
     SCHEMA,

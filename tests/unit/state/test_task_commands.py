@@ -4,7 +4,6 @@ import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.origin_servers import BACKOFF_RESET_MS, Hold, hash_links
 from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import task_commands
@@ -33,6 +32,7 @@ from ariacluster_node.state.commands import (
     UseSpare,
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Hold, hash_links
 from ariacluster_node.state.queue import AGE_MS
 from ariacluster_node.state.state_machine import apply
 

@@ -13,8 +13,9 @@ from typing import Any, Literal
 import pytest
 import structlog
 
-from ariacluster.domain.history import Entry, Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster_node import terminal
+from ariacluster_node.state.history import Entry
 from ariacluster_node.system import logs
 
 

@@ -3,7 +3,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from ariacluster.domain.errors import Conflict, InvalidInput, InvalidTransition, NotFound, TaskNotFound
-from ariacluster.domain.member import Member, NodeLimits, Progress, StatusReport
+from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate
@@ -21,6 +21,7 @@ from ariacluster_node.state.commands import (
     Submit,
     UpdateSettings,
 )
+from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fake_site import ROOM, SPEC, FakeSite, SiteNode
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16

@@ -9,13 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.domain.task import FileEntry, Priority, Result, TaskSpec
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Pause, Remove, Resume, Start, Submit
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
+from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.tasks import query as room
 from ariacluster_node.tasks import query as task_index_module
 from ariacluster_node.tasks.query import TaskQuery

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from ariacluster.domain.errors import Conflict, Duplicate, InvalidInput, InvalidTransition, TaskNotFound
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Result, Task, TaskState
 from ariacluster.protocol.requests import ImportRequest, TaskCreate, TaskPatch
 from ariacluster.protocol.routes import MAX_BATCH

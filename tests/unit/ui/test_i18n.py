@@ -11,7 +11,7 @@ import pytest
 import ariacluster
 import ariacluster_node
 from ariacluster.domain import errors
-from ariacluster.domain.history import Kind
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.messages import message, to_text
 from ariacluster_ui import i18n
 from ariacluster_ui.i18n import TEXTS, choose_language, language, t

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from ariacluster.domain.settings import DAY_S, ClusterSettings
 from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.domain.traffic_usage import MAX_DAYS, MAX_NAMES, DayUsage
+from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.commands import RecordUsage, Register, UpdateSettings
+from ariacluster_node.state.traffic_usage import MAX_DAYS, MAX_NAMES
 from ariacluster_node.worker.usage_meter import billing_month
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 

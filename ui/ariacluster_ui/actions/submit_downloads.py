@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.aria2_options import format_ranges
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
+from ariacluster.domain.file_selection import format_ranges
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_tags

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import segno
 
-from ariacluster.domain.aria2_options import SELECT_FILE, format_ranges
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_selection import SELECT_FILE, format_ranges
 from ariacluster.protocol.requests import TaskPatch
 from ariacluster.protocol.resources import LiveFile, TaskResource
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ariacluster.domain.aria2_options import selected_numbers
+from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.member import host_port
 from ariacluster.protocol.resources import LiveFile, LiveResource, TaskResource
 from ariacluster.protocol.routes import MAX_LIVE_FILES, SORTS

@@ -4,8 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.duplicates import identities, info_hash_of, key_of, normalize_url
 from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.url_parser import info_hash_of
+from ariacluster_node.state.duplicates import identities, key_of, normalize_url
 
 HASH = "0123456789abcdef0123456789abcdef01234567"
 BASE32 = "AERUKZ4JVPG66AJDIVTYTK6N54ASGRLH"

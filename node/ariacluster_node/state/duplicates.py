@@ -1,13 +1,11 @@
 """Normalize URLs to find tasks that download the same file."""
 
-import base64
-import binascii
 import re
 from functools import lru_cache
 from hashlib import blake2b
 
 from ariacluster.domain.task import TaskSpec
-from ariacluster.domain.url_parser import PORTS, fields, lower, split
+from ariacluster.domain.url_parser import PORTS, info_hash_of, lower, split
 
 _NORMAL = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]*[a-z0-9-]/[A-Za-z0-9_~/.-]*(?:\?[A-Za-z0-9_~/.=&-]*)?")
 """Fast path: most links are already in normal form, unless the path has a segment `.` or `..`."""
@@ -42,20 +40,6 @@ def normalize_url(url: str) -> str:
         host = f"{host}:{parts.port}"
     path = _remove_dot_segments(_normalize_escapes(parts.path)) or "/"
     return f"{parts.scheme}://{host}{path}" + (f"?{_normalize_escapes(parts.query)}" if parts.query else "")
-
-
-def info_hash_of(magnet: str) -> str:
-    """Return the info hash of a magnet link in 40 hex digits, or empty."""
-    for topic in fields(split(magnet).query, "xt"):
-        name = topic[9:] if lower(topic[:9]) == "urn:btih:" else ""
-        if re.fullmatch("[0-9A-Fa-f]{40}", name):
-            return name.lower()
-        if re.fullmatch("[A-Za-z2-7]{32}", name):
-            try:
-                return base64.b32decode(name.upper()).hex()
-            except binascii.Error:
-                continue
-    return ""
 
 
 def key_of(identity: str) -> int:

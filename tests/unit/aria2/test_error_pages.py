@@ -2,8 +2,8 @@
 
 import pytest
 
-from ariacluster.domain.error_pages import is_page, may_be_page, replaces
 from ariacluster.domain.task import Task, TaskSpec
+from ariacluster_node.aria2.error_pages import is_page, may_be_page, replaces
 from ariacluster_node.aria2.http_validators import differ, validator
 
 OLD, NEW = "Wed, 21 Oct 2015 07:28:00 GMT", "Thu, 22 Oct 2015 07:28:00 GMT"

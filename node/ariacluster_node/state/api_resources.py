@@ -3,10 +3,7 @@
 import posixpath
 from datetime import UTC, datetime
 
-from ariacluster.domain.duplicates import info_hash_of
 from ariacluster.domain.file_types import file_type
-from ariacluster.domain.history import Entry
-from ariacluster.domain.member import NodeView, Progress
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     Failure,
@@ -18,6 +15,7 @@ from ariacluster.domain.task import (
     TaskState,
     name_of,
 )
+from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import message, parse, to_text
 from ariacluster.protocol.resources import (
     AttemptResource,
@@ -30,9 +28,11 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
+from ariacluster_node.state.history import Entry
 from ariacluster_node.state.locations import result_at
 from ariacluster_node.state.retry import LOCAL_SERVER
 from ariacluster_node.system import credentials
+from ariacluster_node.system.status_report import NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
 

@@ -6,10 +6,9 @@ Nodes with the same tag `uplink=NAME` share an internet connection, and so do al
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
-import msgspec
-
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
+from ariacluster.protocol.resources import DayUsage
 from ariacluster.units import parse_size
 
 MAX_DAYS = 366
@@ -22,16 +21,6 @@ OTHERS = ""
 """Stands for all further nodes, tags or uplinks of a day that has `MAX_NAMES` already."""
 
 DEFAULT_UPLINK = "default"
-
-
-class DayUsage(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes of one `day` (YYYY-MM-DD). `nodes`, `tags`: downloaded, by name and by `KEY=VALUE`. `uplinks`: downloaded and
-    uploaded. An empty name stands for all that are not listed."""
-
-    day: str
-    nodes: dict[str, int] = {}
-    tags: dict[str, int] = {}
-    uplinks: dict[str, int] = {}
 
 
 def add_usage(days: Mapping[str, DayUsage], more: DayUsage) -> dict[str, DayUsage]:

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain import origin_servers as room
-from ariacluster.domain.origin_servers import DEFAULT_CONNECTIONS, origins_of, wanted_connections
 from ariacluster.domain.task import TaskSpec
+from ariacluster_node.state import origin_servers as room
+from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS, origins_of, wanted_connections
 
 NEVER = re.compile(r"(?!)")
 

@@ -89,14 +89,6 @@ def _origin_of(url: str) -> str:
     return f"{parts.host}:{parts.port}" if parts.host and parts.scheme in PORTS else ""
 
 
-_TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16})")
-
-
-def has_token(text: str) -> bool:
-    """Return whether a part of the text looks like a token, which nobody can guess."""
-    return _TOKEN.search(text) is not None
-
-
 def hash_links(spec: TaskSpec) -> int:
     """Return a hash of the links, never 0."""
     return crc32("\n".join(spec.urls).encode()) or 1

@@ -1,16 +1,16 @@
 """The newest events of the cluster in log order, the same on every node. Written only by `state_machine.apply`.
 
-An entry is data; `protocol.serializers` makes the sentence. If one proposal causes many events of the same kind, one
+An entry is data; `api_resources` makes the sentence. If one proposal causes many events of the same kind, one
 entry counts them all, so that ten thousand submits do not displace everything else.
 """
 
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
-from enum import StrEnum
 
 import msgspec
 
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Task, name_of
 from ariacluster.messages import shorten
 
@@ -25,49 +25,6 @@ MAX_DETAIL_CHARS = 600
 """Longer names and details are cut."""
 
 _SEQ = struct.Struct("<I")
-
-
-class Kind(StrEnum):
-    """Event type; stable, for programs."""
-
-    TASK_SUBMITTED = "task_submitted"
-    TASK_ASSIGNED = "task_assigned"
-    TASK_STARTED = "task_started"
-    TASK_COMPLETED = "task_completed"
-    TASK_COPIED = "task_copied"
-    TASK_ATTEMPT_FAILED = "task_attempt_failed"
-    TASK_FAILED = "task_failed"
-    TASK_LOST = "task_lost"
-    TASK_RELEASED = "task_released"
-    TASK_MOVED = "task_moved"
-    TASK_PAUSED = "task_paused"
-    TASK_RESUMED = "task_resumed"
-    TASK_RETRIED = "task_retried"
-    TASK_RELINKED = "task_relinked"
-    TASK_EDITED = "task_edited"
-    TASK_CANCELED = "task_canceled"
-    TASK_REMOVED = "task_removed"
-    TASK_ERROR = "task_error"
-    NODE_JOINED = "node_joined"
-    NODE_LEFT = "node_left"
-    NODE_LOST = "node_lost"
-    NODE_BACK = "node_back"
-    NODE_STOPPED = "node_stopped"
-    NODE_DRAINED = "node_drained"
-    NODE_UNDRAINED = "node_undrained"
-    NODE_LIMITS_CHANGED = "node_limits_changed"
-    NODE_PROBLEM = "node_problem"
-    NODE_HEALTHY = "node_healthy"
-    NODE_ARIA2_CRASHED = "node_aria2_crashed"
-    NODE_CLOCK_WRONG = "node_clock_wrong"
-    NODE_CLOCK_RIGHT = "node_clock_right"
-    MAJORITY_LOST = "majority_lost"
-    MAJORITY_RESTORED = "majority_restored"
-    LEADER_ELECTED = "leader_elected"
-    SETTINGS_CHANGED = "settings_changed"
-    CLUSTER_RECOVERED = "cluster_recovered"
-    CLUSTER_IMPORTED = "cluster_imported"
-    CLUSTER_MERGED = "cluster_merged"
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):

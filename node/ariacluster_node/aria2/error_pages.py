@@ -3,6 +3,7 @@ download limits, consent pages."""
 
 import re
 
+from ariacluster.domain.file_types import is_binary
 from ariacluster.domain.task import Task, name_of
 
 PAGE_BYTES = 1_000_000
@@ -12,17 +13,6 @@ HTML = frozenset({"text/html", "application/xhtml+xml"})
 OTHER_TEXT = frozenset({"application/json", "application/problem+json", "application/xml", "text/plain", "text/xml"})
 """Media types of error messages that servers send instead of a file. Some servers send any file as plain text."""
 
-BINARY = frozenset(
-    {
-        "3gp", "7z", "aac", "apk", "appimage", "avi", "avif", "bin", "bmp", "br", "bz2", "cab", "deb", "dmg", "doc", "docx",
-        "epub", "exe", "f4v", "flac", "flv", "gguf", "gif", "gz", "heic", "img", "ipa", "iso", "jar", "jpeg", "jpg", "lz4",
-        "m2ts", "m4a", "m4b", "m4v", "mkv", "mobi", "mov", "mp3", "mp4", "mpeg", "mpg", "msi", "odp", "ods", "odt", "ogg",
-        "ogv", "onnx", "opus", "ova", "parquet", "pdf", "pkg", "png", "ppt", "pptx", "qcow2", "rar", "rpm", "safetensors",
-        "sqlite", "tar", "tbz2", "tgz", "tif", "tiff", "txz", "vdi", "vhd", "vhdx", "vmdk", "wav", "webm", "webp", "whl",
-        "wma", "wmv", "xls", "xlsx", "xz", "zip", "zst",
-    }
-)  # fmt: skip
-"""File extensions whose content never starts like a web page."""
 
 _HTML = re.compile(
     rb"(?:\xef\xbb\xbf)?\s*(?:<\?xml[^>]*>\s*)?(?:<!--.*?-->\s*)*+<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style|table)\b",
@@ -41,10 +31,6 @@ _TEXT = re.compile(rb"[\t\r\n\x20-\x7e]+")
 def may_be_page(task: Task, size: int) -> bool:
     """Return whether the file is too small for its type and could be a web page."""
     return size < PAGE_BYTES and is_binary(name_of(task))
-
-
-def is_binary(name: str) -> bool:
-    return name.rpartition(".")[2].lower() in BINARY
 
 
 def replaces(task: Task, media_type: str, size: int, *, redirected: bool = False) -> bool:

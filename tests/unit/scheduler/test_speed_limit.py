@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.member import Progress, StatusReport
 from ariacluster.domain.settings import ClusterSettings, SlowMode
-from ariacluster.domain.speed_limit import Use, current_limit, divide, parse_hours
-from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares
+from ariacluster.domain.speed_limit import current_limit, parse_hours
+from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares, Use, divide
 from ariacluster_node.state.commands import UpdateSettings
+from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fake_site import FakeSite, SiteNode
 
 MONDAY, SATURDAY = 0, 5

@@ -1,0 +1,103 @@
+"""The files of a torrent or Metalink that the option `select-file` selects."""
+
+import re
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.torrent import TorrentFile
+from ariacluster.domain.url_parser import fields, split
+
+SELECT_FILE = "select-file"
+
+METALINK_FILTERS = ("metalink-language", "metalink-os", "metalink-version")
+"""With any of these options aria2 numbers only the matching files of a Metalink."""
+
+MAX_FILE_NUMBER = 1_048_576
+"""Highest file number that aria2 accepts."""
+
+_RANGE = re.compile(r" *([0-9]{1,7})(?: *- *([0-9]{1,7}))? *")
+
+
+def parse_ranges(text: str) -> list[range]:
+    """Parse a list of file numbers such as `1,3-5`. Return the ranges sorted and without overlaps, counted from 0.
+
+    Raise `InvalidInput` for anything else: aria2 downloads every file when a range runs backwards.
+    """
+    found = []
+    for part in text.split(","):
+        match = _RANGE.fullmatch(part)
+        first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
+        if not 1 <= first <= last <= MAX_FILE_NUMBER:
+            raise InvalidInput("input.file_numbers", most=MAX_FILE_NUMBER, field=f"options.{SELECT_FILE}")
+        found.append(range(first - 1, last))
+    disjoint: list[range] = []
+    for files in sorted(found, key=lambda files: files.start):
+        if rest := range(max(files.start, disjoint[-1].stop if disjoint else 0), files.stop):
+            disjoint.append(rest)
+    return disjoint
+
+
+def format_ranges(numbers: Iterable[int]) -> str:
+    """Return file numbers as `select-file` takes them, such as `1,3-5`."""
+    chosen = set(numbers)
+    firsts, lasts = (sorted(number for number in chosen if number + step not in chosen) for step in (-1, 1))
+    return ",".join(
+        str(first) if first == last else f"{first}-{last}" for first, last in zip(firsts, lasts, strict=True)
+    )
+
+
+def selection_of(urls: Sequence[str]) -> str:
+    """Return the files that a magnet link selects (`so=0,2-4`, BEP 53) as `select-file` counts them; empty for all."""
+    selections = fields(split(urls[0]).query, "so") if len(urls) == 1 and urls[0].startswith("magnet:") else []
+    numbers = re.split("([,-])", selections[0]) if selections else []
+    return "".join(str(int(part) + 1) if part.isdecimal() and len(part) < 8 else part for part in numbers)
+
+
+def exclude_padding(text: str | None, padding: Collection[int]) -> str:
+    """Return the selection `text` (None: all files) without the files in `padding`, which are counted from 1. Return
+    `text` unchanged if nothing would remain."""
+    kept = []
+    skipped = sorted(padding)
+    for files in parse_ranges(text or f"1-{MAX_FILE_NUMBER}"):
+        first = files.start + 1
+        for number in skipped[bisect_left(skipped, first) : bisect_right(skipped, files.stop)]:
+            if first < number:
+                kept.append(f"{first}-{number - 1}")
+            first = number + 1
+        if first <= files.stop:
+            kept.append(f"{first}-{files.stop}")
+    return ",".join(kept) or text or f"1-{MAX_FILE_NUMBER}"
+
+
+def selected_numbers(options: Mapping[str, str], count: int) -> Collection[int]:
+    """Return the numbers (from 1) of the selected files of a document with `count` files."""
+    if not (text := options.get(SELECT_FILE)):
+        return range(1, count + 1)
+    return frozenset(
+        number + 1 for files in parse_ranges(text) for number in range(files.start, min(files.stop, count))
+    )
+
+
+def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
+    """Return the bytes of the selected files, given the lengths of all files of a document. Return the bytes of all
+    files if only aria2 can tell which ones match. Raise `InvalidInput` if a selected file does not exist."""
+    if SELECT_FILE not in options:
+        return sum(lengths)
+    wanted = parse_ranges(options[SELECT_FILE])
+    if max(files.stop for files in wanted) > len(lengths):
+        raise InvalidInput("input.file_count", n=len(lengths), field=f"options.{SELECT_FILE}")
+    if any(name in options for name in METALINK_FILTERS):
+        return sum(lengths)
+    return sum(sum(lengths[files.start : files.stop]) for files in wanted)
+
+
+def padding_of(files: Sequence[TorrentFile], options: Mapping[str, str]) -> tuple[frozenset[int], int]:
+    """Return the indices (from 1) of a torrent's padding files, and the total size of the selected ones."""
+    indices = frozenset(index for index, file in enumerate(files, 1) if file.padding)
+    return indices, selected_size([file.length if file.padding else 0 for file in files], options)
+
+
+def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> bool:
+    """Return whether both option sets select the same files."""
+    return all(options.get(name) == others.get(name) for name in (SELECT_FILE, *METALINK_FILTERS))
