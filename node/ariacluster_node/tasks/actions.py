@@ -6,7 +6,7 @@ from secrets import token_hex
 import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
-from ariacluster.domain.member import Member, Progress
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.messages import message
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch
@@ -23,6 +23,7 @@ from ariacluster_node.state.locations import holders_of, locations_of, size_of, 
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.submit import Submissions
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel]] = {
