@@ -24,7 +24,8 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy, node_proxies
 from ariacluster_node.aria2.interface import Downloader
-from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Resolver, trusted
+from ariacluster_node.aria2.origin_probe import HttpOriginProbe, tls_verification
+from ariacluster_node.aria2.resolver import Resolver
 from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
@@ -197,7 +198,7 @@ class Node:
             self._clock,
             self._resolver,
             allow_local=settings.allow_local,
-            tls=trusted(settings.ca_file) if settings.check_certificate else False,
+            tls=tls_verification(settings.ca_file) if settings.check_certificate else False,
             behind_proxy=bool(settings.proxy),
             proxies_for=self._egress_proxy.proxies_for,
         )

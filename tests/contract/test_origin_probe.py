@@ -101,7 +101,7 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
 async def bench(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Bench]:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 1.0)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 1.0)
     async with request.param(tmp_path) as bench:
         yield bench
 

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from ariacluster.messages import to_text
-from ariacluster_node.aria2.crashes import ISOLATE_AFTER
+from ariacluster_node.aria2.crash_isolation import ISOLATE_AFTER
 from tests.integration.test_failures import small_disk
 from tests.support import nodes, ports
 from tests.support.certificates import own_certificate

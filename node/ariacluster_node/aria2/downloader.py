@@ -13,20 +13,26 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
 from ariacluster.domain.url_parser import split
-from ariacluster_node.aria2 import parallel_connections, torrent_padding, workarounds
+from ariacluster_node.aria2 import http_workarounds, parallel_connections, torrent_padding
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
-from ariacluster_node.aria2.completion_check import BAD_METALINK, BAD_TORRENT, IO_ERROR, Fault, check_all
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed
 from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
-from ariacluster_node.aria2.linked_documents import continue_all, excess_of
+from ariacluster_node.aria2.linked_documents import (
+    BAD_METALINK,
+    BAD_TORRENT,
+    Fault,
+    check_completed,
+    continue_all,
+    excess_reason,
+)
 from ariacluster_node.aria2.process import Aria2Process
 from ariacluster_node.aria2.response_log import Response, ResponseLog
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
 from ariacluster_node.aria2.supervisor import Aria2Supervisor, SupervisorTimings
-from ariacluster_node.state.retry import FILE_SYSTEM_LIMIT, RANGE_MISMATCH
+from ariacluster_node.state.retry import FILE_SYSTEM_LIMIT, IO_ERROR, RANGE_MISMATCH
 from ariacluster_node.system.clock import Clock
 
 log = structlog.get_logger()
@@ -114,7 +120,7 @@ class Aria2Downloader:
         hosts = Counter(_host_of(job) for job in (*self._jobs.values(), *jobs))
         shared = {host for host, count in hosts.items() if host and (count > 1 or self._responses.has_cookies)}
         prepared = (Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs)
-        return await self._start_all([workarounds.hide_shared_cookies(job, self._responses) for job in prepared])
+        return await self._start_all([http_workarounds.hide_shared_cookies(job, self._responses) for job in prepared])
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
         errors = await self.remove_all([job.gid for job in jobs])
@@ -226,7 +232,7 @@ class Aria2Downloader:
         )
         found = families(entries(map(_value, lists)), self._folders())
         for gid, family in found.items():
-            if reason := excess_of(family):
+            if reason := excess_reason(family):
                 self._broken[gid] = Download(gid=gid, status="error", error_code=BAD_METALINK, error_message=reason)
         usable = {gid: family for gid, family in found.items() if gid not in self._broken}
         usable = await continue_all(self._supervisor.rpc, self._egress, usable, self._jobs)
@@ -296,14 +302,14 @@ class Aria2Downloader:
             # Mirrors have validators of their own, and later checks ask the first one.
             of_first = response if len(job.urls) == 1 else next(self._responses.latest(job.urls[:1]), Response())
             download = msgspec.structs.replace(
-                download, name=workarounds.name_of(job, response), validator=of_first.validator
+                download, name=http_workarounds.name_of(job, response), validator=of_first.validator
             )
         if job and download.status == "error":
             retry_after = max((response.retry_after for response in self._responses.latest(job.urls)), default=0)
             download = msgspec.structs.replace(download, retry_after=retry_after)
             if self._responses.refused_paths(job.folder):
                 return msgspec.structs.replace(download, error_code=FILE_SYSTEM_LIMIT)
-            return workarounds.with_cause(job, download, self._egress.refusals.get(gid))
+            return http_workarounds.with_cause(job, download, self._egress.refusals.get(gid))
         if download.seeding and not (job and should_seed(job)):
             download = msgspec.structs.replace(download, seeding=False)
         if not (job and job.document and job.document.padding_size):
@@ -319,7 +325,7 @@ class Aria2Downloader:
         return self._responses.find(job.folder, job.urls, refusal.token if refusal else "")
 
     async def _restart_corrected(self, found: dict[str, list[Entry]]) -> dict[str, list[Entry]]:
-        """Start the downloads again that `workarounds` can help."""
+        """Start the downloads again that `http_workarounds` can help."""
         jobs: dict[str, Aria2Job] = {}
         for gid, family in found.items():
             if (job := self._jobs.get(gid)) is None or gid in self._verified:
@@ -327,26 +333,26 @@ class Aria2Downloader:
             with self._guard(gid):
                 response, refusal = self._response_of(job, family), self._egress.refusals.get(gid)
                 has_failed = any(entry.status == "error" for entry in family)
-                if job.document and workarounds.needs_cookies(job, fold(gid, family), self._responses):
+                if job.document and http_workarounds.needs_cookies(job, fold(gid, family), self._responses):
                     jobs[gid] = msgspec.structs.replace(job, hide_cookies=False)
                     continue
                 # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
                 if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
                     continue
                 if refusal and refusal.for_cookies:
-                    if better := workarounds.without_cookies(job, fold(gid, family), response):
+                    if better := http_workarounds.without_cookies(job, fold(gid, family), response):
                         jobs[gid] = better
-                elif has_failed and (better := workarounds.behind_mirrors(job, self._responses, refusal)):
+                elif has_failed and (better := http_workarounds.behind_mirrors(job, self._responses, refusal)):
                     if all(entry.status in _ENDED for entry in family):
                         jobs[gid] = better
                     else:  # wait for the redirects of the other files, so that one restart is enough
                         found[gid] = [
                             Entry(gid=one.gid, status="waiting") if one.status == "error" else one for one in family
                         ]
-                elif better := workarounds.corrected(
+                elif better := http_workarounds.corrected(
                     job, fold(gid, family), response, refusal, has_children=len(family) > 1
                 ):
-                    jobs[gid] = workarounds.behind_web_seed(better, self._responses, refusal)
+                    jobs[gid] = http_workarounds.behind_web_seed(better, self._responses, refusal)
                     if response and family[0].status == "complete":
                         await self._delete_wrong_file(job)
         if not jobs:
@@ -373,13 +379,15 @@ class Aria2Downloader:
         return entries(map(_value, await rpc.multicall(_LISTS)))
 
     async def _checked(self, downloads: dict[str, Download]) -> dict[str, Download]:
-        """Apply `completion_check` to the downloads that have just become complete."""
+        """Apply `check_completed` to the downloads that have just become complete."""
         ended = [d for d in downloads.values() if d.status == "complete" and d.gid not in self._verified]
         # Check only once: the files are moved afterwards.
         if fresh := [job for download in ended if (job := self._jobs.get(download.gid))]:
-            for job, fault in zip(fresh, await asyncio.to_thread(check_all, fresh), strict=True):
+            for job, fault in zip(fresh, await asyncio.to_thread(check_completed, fresh), strict=True):
                 if isinstance(fault, Aria2Job):
-                    following = workarounds.hide_shared_cookies(fault, self._responses) if job.hide_cookies else fault
+                    following = (
+                        http_workarounds.hide_shared_cookies(fault, self._responses) if job.hide_cookies else fault
+                    )
                     [refusal] = await self._start_all([following])
                     if isinstance(refusal, Unavailable):
                         raise refusal

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from ariacluster.domain.member import Member
 from ariacluster.messages import message
 from ariacluster.units import format_wait
-from ariacluster_node.aria2.crashes import AttemptRef
+from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Withdraw

@@ -12,7 +12,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, TaskGuard,
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task
-from ariacluster_node.aria2.crashes import AttemptRef, CrashingTask, CrashTracker
+from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state import retry

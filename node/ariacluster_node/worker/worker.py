@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, explain
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster.messages import message, to_text
-from ariacluster_node.aria2.crashes import AttemptRef
+from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw

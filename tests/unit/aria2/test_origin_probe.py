@@ -14,7 +14,7 @@ import structlog
 from multidict import CIMultiDict
 
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.aria2 import origin_probe
+from ariacluster_node.aria2 import origin_probe, resolver
 from ariacluster_node.aria2.http_validators import retry_after_of
 from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Probe
 from tests.support.fake_clock import FakeClock
@@ -110,7 +110,7 @@ async def server() -> AsyncIterator[Server]:
 
 @pytest.fixture
 async def origins(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HttpOriginProbe]:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 2.0)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 2.0)
     origins = HttpOriginProbe(FakeClock(), allow_local=True)
     await origins.start()
     yield origins
@@ -345,7 +345,7 @@ def test_retry_after_is_parsed(headers: list[str], wait: int) -> None:
 async def test_garbage_gives_an_empty_result(
     server: Server, origins: HttpOriginProbe, monkeypatch: pytest.MonkeyPatch, garbage: bytes
 ) -> None:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 0.3)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 0.3)
     server.answers["HEAD *"] = garbage
     with structlog.testing.capture_logs() as logs:
         assert await origins.probe(spec(server.url("/x?token=secret", login="bob:secret@"), "Cookie: secret")) is None
@@ -368,7 +368,7 @@ async def test_stopped_probe_sends_no_requests(server: Server, origins: HttpOrig
 async def test_concurrency_is_limited_per_server(
     server: Server, origins: HttpOriginProbe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 0.5)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 0.5)
     probes = [origins.probe(spec(server.url(f"/{n}"))) for n in range(12)]
     assert set(await asyncio.gather(*probes)) == {None}
     assert server.most == origin_probe.MAX_CONNECTIONS_PER_HOST
@@ -378,7 +378,7 @@ async def test_concurrency_is_limited_per_server(
 
 
 async def test_total_concurrency_is_limited(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 0.5)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 0.5)
     monkeypatch.setattr(origin_probe, "MAX_CONNECTIONS", 3)
     origins = HttpOriginProbe(FakeClock(), allow_local=True)
     await origins.start()
@@ -394,7 +394,7 @@ async def test_total_concurrency_is_limited(server: Server, monkeypatch: pytest.
 async def test_slow_dns_lookup_does_not_block_other_probes(
     server: Server, origins: HttpOriginProbe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT", 0.5)
+    monkeypatch.setattr(origin_probe, "ANSWER_TIMEOUT_S", 0.5)
     may_answer, look_up = threading.Event(), socket.getaddrinfo
     threads: list[threading.Thread] = []
 
@@ -413,7 +413,7 @@ async def test_slow_dns_lookup_does_not_block_other_probes(
     assert found is not None and found.size == 1000
     assert all(thread.daemon for thread in threads), "and none holds up the end of the program"
     await asyncio.gather(*(origins.probe(spec(f"http://slow.example:{port}/")) for port in range(5, 21)))
-    assert len(threads) == origin_probe.MAX_LOOKUPS, "an abandoned lookup keeps its slot"
+    assert len(threads) == resolver.MAX_LOOKUPS, "an abandoned lookup keeps its slot"
     may_answer.set()
     for thread in threads:
         await asyncio.to_thread(thread.join, 5)

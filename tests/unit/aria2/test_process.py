@@ -25,7 +25,7 @@ from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
-from ariacluster_node.aria2.origin_probe import Resolver
+from ariacluster_node.aria2.resolver import Resolver
 from ariacluster_node.aria2.supervisor import SupervisorTimings
 from tests.support import torrent
 from tests.support.origin import Origin, serving
@@ -226,10 +226,10 @@ async def test_missing_data_folder(path: str, tmp_path: Path) -> None:
 OWNER = """
 import asyncio, sys
 from pathlib import Path
-from ariacluster_node.adapters.aria2.downloader import Aria2Downloader
-from ariacluster_node.adapters.aria2.egress_proxy import EgressProxy
-from ariacluster_node.adapters.origin_probe import Resolver
-from ariacluster_node.adapters.aria2.command_line import Aria2Flags
+from ariacluster_node.aria2.downloader import Aria2Downloader
+from ariacluster_node.aria2.egress_proxy import EgressProxy
+from ariacluster_node.aria2.resolver import Resolver
+from ariacluster_node.aria2.command_line import Aria2Flags
 
 async def main():
     downloader = Aria2Downloader(

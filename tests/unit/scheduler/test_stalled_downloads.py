@@ -1,6 +1,6 @@
 """Detection of stalled downloads."""
 
-from ariacluster_node.aria2.crashes import AttemptRef
+from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.scheduler.stalled_downloads import MIN_PROGRESS_BYTES, StallTracker
 
 RUN = AttemptRef("a" * 16, 1)

@@ -11,7 +11,7 @@ from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings
 from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, TaskSpec, TaskState
 from ariacluster.messages import to_text
-from ariacluster_node.aria2 import crashes
+from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.origin_probe import Probe
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
@@ -933,7 +933,7 @@ def crash_on(node: SiteNode, task_id: str) -> None:
 
 @pytest.mark.parametrize("culprit", [A, B, C])
 async def test_task_that_crashes_aria2_is_found(site: FakeSite, monkeypatch: pytest.MonkeyPatch, culprit: str) -> None:
-    monkeypatch.setattr(crashes, "ISOLATION_S", 0.1)
+    monkeypatch.setattr(crash_isolation, "ISOLATION_S", 0.1)
     [node] = await site.up("a")
     crash_on(node, culprit)
     others = [task_id for task_id in (A, B, C) if task_id != culprit]
@@ -970,7 +970,7 @@ async def test_task_that_failed_by_crashes_keeps_its_partial_data(site: FakeSite
 
 
 async def test_single_crash_blames_no_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(crashes, "ISOLATION_S", 0.1)
+    monkeypatch.setattr(crash_isolation, "ISOLATION_S", 0.1)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node, A)

@@ -1,4 +1,4 @@
-from ariacluster_node.aria2.crashes import FORGET_AFTER_S, ISOLATION_S, AttemptRef, CrashingTask, CrashTracker
+from ariacluster_node.aria2.crash_isolation import FORGET_AFTER_S, ISOLATION_S, AttemptRef, CrashingTask, CrashTracker
 
 A, B, C, D = AttemptRef("a", 1), AttemptRef("b", 1), AttemptRef("c", 1), AttemptRef("d", 1)
 ALL = [A, B, C]

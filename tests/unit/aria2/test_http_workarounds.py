@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster_node.aria2.download_options import Aria2Job
+from ariacluster_node.aria2.http_workarounds import MAX_RESTARTS, corrected, name_after_redirect, name_of, with_cause
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.aria2.response_log import Response
-from ariacluster_node.aria2.workarounds import MAX_RESTARTS, corrected, name_after_redirect, name_of, with_cause
 from ariacluster_node.state import retry
 
 JOB = Aria2Job.of(Job(gid="a", urls=("http://one/get",), folder=Path("/f")))
