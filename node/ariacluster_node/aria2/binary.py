@@ -38,7 +38,7 @@ _INSTALL = (
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """An aria2c to run. `flags` are what this build needs. `openssl`: version that is part of the program, if one is."""
+    """An aria2c to run. `flags` are what this build needs. `openssl`: the statically linked version, or empty."""
 
     path: Path
     version: str
@@ -75,11 +75,11 @@ async def locate(configured: Path | None = None, *, environ: Mapping[str, str] =
         raise StartFailed(f"{unusable} It was named by {source}: correct or remove that.") from None
 
 
-async def _find_best(search: str) -> Program:
-    """Return the best aria2c on PATH (`search`) or in the package. Raises `StartFailed` if there is none."""
+async def _find_best(search_path: str) -> Program:
+    """Return the best aria2c on PATH (`search_path`) or in the package. Raises `StartFailed` if there is none."""
     older: list[Program] = []
     rejected = []
-    for path in await asyncio.to_thread(lambda: list(_on_path(search))):
+    for path in await asyncio.to_thread(lambda: list(_on_path(search_path))):
         try:
             program = await _check_version(path)
         except UnusableProgram as unusable:
@@ -103,10 +103,10 @@ async def _find_best(search: str) -> Program:
     raise StartFailed(" ".join(["No aria2 was found that this node can use.", *rejected, _INSTALL]))
 
 
-def _on_path(search: str) -> Iterator[Path]:
-    """Programs on PATH."""
-    # an empty entry means the current folder, which is not trusted
-    for folder in filter(None, search.split(os.pathsep)):
+def _on_path(search_path: str) -> Iterator[Path]:
+    """Yield every aria2c on PATH."""
+    # An empty entry means the current folder, where anybody may have put a program.
+    for folder in filter(None, search_path.split(os.pathsep)):
         path = Path(folder, _EXECUTABLE).absolute()
         # Keep this order: `is_file` raises in a folder that we may not enter.
         if os.access(path, os.X_OK) and path.is_file() and not _is_script(path):  # skip the wheel's wrapper script
@@ -143,18 +143,18 @@ async def _check_version(path: Path, *, packaged: bool = False) -> Program:
     if await asyncio.to_thread(_is_script, path):
         raise UnusableProgram(f"{path} is a script; name the program that it starts.")
     text = await _read_version(path)
-    found = re.match(r"(?:aria2|Aria2 Next) version (\d+(?:\.\d+)+)", text)
-    if not found:
+    match = re.match(r"(?:aria2|Aria2 Next) version (\d+(?:\.\d+)+)", text)
+    if not match:
         raise UnusableProgram(f"{path} is not aria2c.")
-    version = _parse_version(found[1])
+    version = _parse_version(match[1])
     if version < OLDEST:
-        raise UnusableProgram(f"{path} is aria2 {found[1]}; resuming downloads safely needs 1.36 or newer.")
+        raise UnusableProgram(f"{path} is aria2 {match[1]}; resuming downloads safely needs 1.36 or newer.")
     if version > NEWEST:
         raise UnusableProgram(
-            f"{path} is version {found[1]}, which cannot resume aria2's downloads; use aria2 1.36 or 1.37."
+            f"{path} is version {match[1]}, which cannot resume aria2's downloads; use aria2 1.36 or 1.37."
         )
     openssl = re.search(r" OpenSSL/(\d+(?:\.\d+)+)", text) if packaged else None
-    return Program(path=path, version=found[1], openssl=openssl[1] if openssl else "")
+    return Program(path=path, version=match[1], openssl=openssl[1] if openssl else "")
 
 
 def _parse_version(version: str) -> tuple[int, ...]:

@@ -31,9 +31,9 @@ class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
     check_certificate: bool = True
 
 
-def command_line(limits: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: int) -> list[str]:
+def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: int) -> list[str]:
     """Return aria2c's arguments. The secret is in `secret_file`, because every user can read a command line."""
-    bt_ports = limits.listen_port or BT_PORTS
+    bt_ports = flags.listen_port or BT_PORTS
     return [
         f"--conf-path={secret_file}",  # also keeps the user's own aria2.conf out
         "--no-netrc=true",  # tasks must not use the logins of the node's owner
@@ -49,17 +49,17 @@ def command_line(limits: Aria2Flags, *, data: Path, secret_file: Path, rpc_port:
         "--rpc-max-request-size=64M",  # a large .torrent travels in one request
         "--rpc-save-upload-metadata=false",  # it would be saved among the downloaded files
         f"--stop-with-process={os.getpid()}",  # aria2 exits within two seconds if the node is killed
-        f"--max-concurrent-downloads={limits.slots}",
+        f"--max-concurrent-downloads={flags.slots}",
         "--max-download-result=10000",  # results must stay listed until the worker has seen them
         # Resume only with a control file. `continue` would trust the length of any existing file and append to it.
         "--continue=false",
         "--allow-overwrite=true",
         "--auto-file-renaming=true",  # only for two files of one name in one Metalink document
         "--auto-save-interval=1",
-        "--file-allocation=none",  # size is progress, and nothing is written twice
+        "--file-allocation=none",  # preallocating would write every file twice
         "--ftp-reuse-connection=false",  # a wrong password would work after another task's right one
-        f"--check-certificate={_format_bool(limits.check_certificate)}",
-        *([f"--ca-certificate={data / CA_BUNDLE}"] if limits.ca_file else []),
+        f"--check-certificate={_format_bool(flags.check_certificate)}",
+        *([f"--ca-certificate={data / CA_BUNDLE}"] if flags.ca_file else []),
         # speed
         f"--max-connection-per-server={CONNECTIONS}",
         f"--split={SPLIT}",
@@ -70,11 +70,11 @@ def command_line(limits: Aria2Flags, *, data: Path, secret_file: Path, rpc_port:
         "--pause-metadata=true",  # until padding is deselected, see `linked_documents`
         "--follow-metalink=mem",
         "--seed-time=0",
-        f"--enable-dht={_format_bool(limits.dht)}",
+        f"--enable-dht={_format_bool(flags.dht)}",
         f"--dht-file-path={data / 'dht.dat'}",
         f"--dht-listen-port={bt_ports}",
         f"--listen-port={bt_ports}",
-        f"--bt-enable-lpd={_format_bool(limits.lpd)}",
+        f"--bt-enable-lpd={_format_bool(flags.lpd)}",
     ]
 
 

@@ -32,8 +32,8 @@ class CrashingTask(NamedTuple):
 
 
 class _Record(NamedTuple):
-    ends: int
-    last: float
+    crashes: int
+    last_crash_at: float
 
 
 class CrashTracker:
@@ -57,7 +57,7 @@ class CrashTracker:
         self._isolated_since = None
         for run in active:
             known = self._records.get(run)
-            crashes = known.ends + 1 if known and now - known.last < FORGET_AFTER_S else 1
+            crashes = known.crashes + 1 if known and now - known.last_crash_at < FORGET_AFTER_S else 1
             self._records[run] = _Record(crashes, now)
             if len(active) == 1 and crashes > ISOLATE_AFTER:
                 self._crashing[run] = crashes
@@ -66,7 +66,7 @@ class CrashTracker:
     def observe(self, wanted: Collection[AttemptRef], running: Collection[AttemptRef], now: float) -> None:
         """Update the isolation. `wanted`: attempts assigned to this node; records of others are dropped. `running`:
         attempts that aria2 has."""
-        for run in [run for run, record in self._records.items() if now - record.last >= FORGET_AFTER_S]:
+        for run in [run for run, record in self._records.items() if now - record.last_crash_at >= FORGET_AFTER_S]:
             self.clear(run)
         for run in [run for run in self._records if run not in wanted]:
             self.clear(run)
@@ -91,9 +91,9 @@ class CrashTracker:
         """Return the ids of the tasks that aria2 must not run now: crashing ones, and during an isolation all
         others."""
         assigned = set(wanted)
-        tried = sorted(run for run in assigned if self._needs_isolation(run))
-        if self._isolated not in tried:
-            self._isolated, self._isolated_since = (tried[0] if tried else None), None
+        suspects = sorted(run for run in assigned if self._needs_isolation(run))
+        if self._isolated not in suspects:
+            self._isolated, self._isolated_since = (suspects[0] if suspects else None), None
         blocked = assigned & self._crashing.keys()
         if self._isolated is not None:
             blocked |= assigned - {self._isolated}
@@ -101,7 +101,7 @@ class CrashTracker:
 
     def _needs_isolation(self, run: AttemptRef) -> bool:
         record = self._records.get(run)
-        return record is not None and record.ends >= ISOLATE_AFTER
+        return record is not None and record.crashes >= ISOLATE_AFTER
 
     def _isolation_s(self, run: AttemptRef) -> float:
         return min(MAX_ISOLATION_S, ISOLATION_S * (1 << self._clearances.get(run, 0)))

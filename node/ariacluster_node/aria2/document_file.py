@@ -1,4 +1,4 @@
-"""Prepare a torrent or Metalink for aria2."""
+"""Prepare a torrent or Metalink for aria2: decompress it, shorten long paths, find its links and padding files."""
 
 import zlib
 from collections.abc import Mapping

@@ -70,7 +70,7 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
     @property
     def login(self) -> str:
-        """Identify who the job is to its servers; empty if it has no secrets. Signed links to one server count as one login."""
+        """A hash of the job's secrets and servers; empty without secrets. Signed links to one server count as one login."""
         if not self.has_secrets and all(public_link(url) == url for url in self.links):
             return ""
         servers = {(url.scheme, url.login or "", url.host, url.port) for url in map(split, self.links)}
@@ -132,12 +132,12 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.checksum is not None:
         options["checksum"] = job.checksum
     if "split" in options:
-        _at_most(options, "split", SPLIT, MAX_SPLIT)
+        _cap_option(options, "split", SPLIT, MAX_SPLIT)
     if job.connections > 0:
         hosts = max(1, len({split(url).host for url in job.urls}))
-        _at_most(options, "max-connection-per-server", CONNECTIONS, job.connections)
+        _cap_option(options, "max-connection-per-server", CONNECTIONS, job.connections)
         # aria2 spreads these over all mirrors, and opens no more to one of them than the above.
-        _at_most(options, "split", SPLIT, job.connections * hosts)
+        _cap_option(options, "split", SPLIT, job.connections * hosts)
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
     if SELECT_FILE in options:
@@ -185,7 +185,7 @@ def should_seed(job: Aria2Job) -> bool:
     return bool(str(options_of(job).get("seed-time", "0")).strip("0."))
 
 
-def _at_most(options: dict[str, Any], name: str, usual: int, most: int) -> None:
-    own = str(options.get(name, usual))
-    if own.isdecimal():  # aria2 rejects other values itself
-        options[name] = str(min(int(own), most))
+def _cap_option(options: dict[str, Any], name: str, default: int, limit: int) -> None:
+    value = str(options.get(name, default))
+    if value.isdecimal():  # aria2 rejects other values itself
+        options[name] = str(min(int(value), limit))

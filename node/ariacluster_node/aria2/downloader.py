@@ -1,4 +1,4 @@
-"""Downloader port over aria2c; null implementation for witnesses."""
+"""The `Downloader` that controls aria2c, and a null implementation for witnesses."""
 
 import asyncio
 import contextlib
@@ -37,13 +37,13 @@ from ariacluster_node.system.clock import Clock
 
 log = structlog.get_logger()
 
-_MANY = 1_000_000
+_ALL_DOWNLOADS = 1_000_000
 """A count that makes aria2 list all downloads."""
 
-_LISTS = (
+_LIST_CALLS = (
     Call("aria2.tellActive", (KEYS,)),
-    Call("aria2.tellWaiting", (0, _MANY, KEYS)),
-    Call("aria2.tellStopped", (0, _MANY, KEYS)),
+    Call("aria2.tellWaiting", (0, _ALL_DOWNLOADS, KEYS)),
+    Call("aria2.tellStopped", (0, _ALL_DOWNLOADS, KEYS)),
 )
 
 _ENDED = ("complete", "error", "removed")
@@ -77,7 +77,7 @@ class Aria2Downloader:
         self.crash_count = self.exit_count = 0
         self._data = data.absolute()
         self._flags = flags or Aria2Flags()
-        self._configured = aria2c
+        self._configured_aria2c = aria2c
         self._clock = clock
         self._egress = egress
         self._program: Program | None = None
@@ -86,7 +86,7 @@ class Aria2Downloader:
         self._limits: Aria2Limits | None = None
         self._jobs: dict[str, Aria2Job] = {}
         self._broken: dict[str, Download] = {}
-        """Downloads that count as failed because they have grown too large, or reading their state has raised an error."""
+        """Downloads that count as failed because their Metalinks list too much, or reading their state has raised an error."""
         self._verified: set[str] = set()
         self._known_gids: set[str] = set()
         """GIDs that this aria2c may have; there is no need to look for others."""
@@ -104,7 +104,7 @@ class Aria2Downloader:
 
     async def start(self) -> None:
         if self._program is None:
-            self._program = await locate(self._configured)
+            self._program = await locate(self._configured_aria2c)
         await self._supervisor.start()
 
     async def stop(self) -> None:
@@ -116,7 +116,8 @@ class Aria2Downloader:
         if jobs:
             self._needed_at = time.monotonic()
             await self._supervisor.wake()
-        # Hide cookies as soon as another download may have got some. Until then, requests are exactly those of aria2.
+        # aria2 has one cookie jar for all downloads, so hide it as soon as another download may have put cookies there.
+        # Until then, leave the requests as they are: some servers reject the header that hides it.
         hosts = Counter(_host_of(job) for job in (*self._jobs.values(), *jobs))
         shared = {host for host, count in hosts.items() if host and (count > 1 or self._responses.has_cookies)}
         prepared = (Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs)
@@ -124,7 +125,7 @@ class Aria2Downloader:
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
         errors = await self.remove_all([job.gid for job in jobs])
-        known: dict[str, AriaClusterError] = {}
+        add_errors: dict[str, AriaClusterError] = {}
         startable = [job for job, error in zip(jobs, errors, strict=True) if error is None]
         for job in startable:
             self._known_gids.add(job.gid)
@@ -137,13 +138,13 @@ class Aria2Downloader:
             try:
                 answers = await self._add_jobs(batch)
             except Unavailable as error:
-                known.update((job.gid, error) for later in batches[number:] for job in later)
+                add_errors.update((job.gid, error) for later in batches[number:] for job in later)
                 break
             for job, answer in zip(batch, answers, strict=True):
                 if isinstance(answer, Refused):
                     self._jobs.pop(job.gid, None)
-                    known[job.gid] = InvalidInput("engine.download_refused", reason=answer.message)
-        return [error or known.get(job.gid) for job, error in zip(jobs, errors, strict=True)]
+                    add_errors[job.gid] = InvalidInput("engine.download_refused", reason=answer.message)
+        return [error or add_errors.get(job.gid) for job, error in zip(jobs, errors, strict=True)]
 
     async def _add_jobs(self, jobs: Sequence[Aria2Job]) -> list[Any]:
         """Return aria2's answers to plain jobs, or to one with a document."""
@@ -174,15 +175,15 @@ class Aria2Downloader:
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         """Remove stopped downloads without children in one call, and the others step by step."""
-        left = {gid for gid in gids if gid in self._known_gids}
-        fault: AriaClusterError | None = None
+        remaining = {gid for gid in gids if gid in self._known_gids}
+        error: AriaClusterError | None = None
         try:
-            left -= await self._remove_stopped([gid for gid in gids if gid in left and gid in self._ended])
-            left = await self._remove_families(left) if left else left
-        except Unavailable as error:
-            fault = error
+            remaining -= await self._remove_stopped([gid for gid in gids if gid in remaining and gid in self._ended])
+            remaining = await self._remove_families(remaining) if remaining else remaining
+        except Unavailable as unavailable:
+            error = unavailable
         for gid in gids:
-            if gid not in left:
+            if gid not in remaining:
                 self._ended.pop(gid, None)
                 self._known_gids.discard(gid)
                 if job := self._jobs.pop(gid, None):
@@ -190,25 +191,26 @@ class Aria2Downloader:
                 self._egress.forget(gid)
                 self._verified.discard(gid)
                 self._broken.pop(gid, None)
-        return [(fault or _removal_timed_out(gid)) if gid in left else None for gid in gids]
+        return [(error or _removal_timed_out(gid)) if gid in remaining else None for gid in gids]
 
     async def _remove_stopped(self, gids: Sequence[str]) -> set[str]:
         """Remove stopped downloads and return those that are gone."""
         if not gids:
             return set()
-        answers = await self._supervisor.rpc.multicall([_removal(self._ended[gid]) for gid in gids])
+        answers = await self._supervisor.rpc.multicall([_removal_call(self._ended[gid]) for gid in gids])
         return {gid for gid, answer in zip(gids, answers, strict=True) if answer == _OK}
 
     async def _remove_families(self, gids: set[str]) -> set[str]:
         """Remove downloads with their children, and return those that aria2 still has."""
         deadline = asyncio.get_running_loop().time() + _REMOVE_TIMEOUT_S
-        left = gids
+        remaining = gids
         while True:
             found = await self._families()
-            if not (left := {gid for gid in left if gid in found}) or asyncio.get_running_loop().time() > deadline:
-                return left
+            remaining = {gid for gid in remaining if gid in found}
+            if not remaining or asyncio.get_running_loop().time() > deadline:
+                return remaining
             # A rejected call means that the download has changed or has a new child. The next round handles it.
-            await self._supervisor.rpc.multicall([_removal(entry) for gid in left for entry in found[gid]])
+            await self._supervisor.rpc.multicall([_removal_call(entry) for gid in remaining for entry in found[gid]])
             await asyncio.sleep(_REMOVE_POLL_S)
 
     async def reorder(self, gids: Sequence[str]) -> None:
@@ -221,22 +223,23 @@ class Aria2Downloader:
     async def poll(self) -> dict[str, Download]:
         if self._known_gids:
             self._needed_at = time.monotonic()
-        elif time.monotonic() - self._needed_at > self._timings.idle:
+        elif time.monotonic() - self._needed_at > self._timings.idle_timeout:
             self._supervisor.stand_by()
         if self._supervisor.is_on_standby:
             self._totals = Aria2Totals()
             return {}
-        *lists, stat = await self._supervisor.rpc.multicall([*_LISTS, Call("aria2.getGlobalStat")])
+        *lists, stat = await self._supervisor.rpc.multicall([*_LIST_CALLS, Call("aria2.getGlobalStat")])
         self._totals = Aria2Totals(
-            download_speed=int(_value(stat)["downloadSpeed"]), upload_speed=int(_value(stat)["uploadSpeed"])
+            download_speed=int(_unless_refused(stat)["downloadSpeed"]),
+            upload_speed=int(_unless_refused(stat)["uploadSpeed"]),
         )
-        found = families(entries(map(_value, lists)), self._folders())
+        found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
         for gid, family in found.items():
             if reason := excess_reason(family):
                 self._broken[gid] = Download(gid=gid, status="error", error_code=BAD_METALINK, error_message=reason)
         usable = {gid: family for gid, family in found.items() if gid not in self._broken}
         usable = await continue_all(self._supervisor.rpc, self._egress, usable, self._jobs)
-        found |= await self._restart_corrected(usable)
+        found |= await self._restart_with_workarounds(usable)
         self._known_gids.update(found)
         self._ended = {
             gid: entry
@@ -285,7 +288,7 @@ class Aria2Downloader:
     async def set_limits(self, limits: Aria2Limits) -> None:
         self._limits = limits
         if not self._supervisor.is_on_standby:
-            await _limit(self._supervisor.rpc, limits)
+            await _apply_limits(self._supervisor.rpc, limits)
 
     def totals(self) -> Aria2Totals:
         return self._totals
@@ -300,9 +303,9 @@ class Aria2Downloader:
             if job.checks_ranges and self._responses.has_range_mismatch(job.urls):
                 return msgspec.structs.replace(download, status="error", error_code=RANGE_MISMATCH, error_message="")
             # Mirrors have validators of their own, and later checks ask the first one.
-            of_first = response if len(job.urls) == 1 else next(self._responses.latest(job.urls[:1]), Response())
+            first_mirror = response if len(job.urls) == 1 else next(self._responses.latest(job.urls[:1]), Response())
             download = msgspec.structs.replace(
-                download, name=http_workarounds.name_of(job, response), validator=of_first.validator
+                download, name=http_workarounds.name_of(job, response), validator=first_mirror.validator
             )
         if job and download.status == "error":
             retry_after = max((response.retry_after for response in self._responses.latest(job.urls)), default=0)
@@ -324,8 +327,8 @@ class Aria2Downloader:
         refusal = self._egress.refusals.get(job.gid) if family[0].status == "error" else None
         return self._responses.find(job.folder, job.urls, refusal.token if refusal else "")
 
-    async def _restart_corrected(self, found: dict[str, list[Entry]]) -> dict[str, list[Entry]]:
-        """Start the downloads again that `http_workarounds` can help."""
+    async def _restart_with_workarounds(self, found: dict[str, list[Entry]]) -> dict[str, list[Entry]]:
+        """Restart the downloads for which `http_workarounds` has another address or option. Return the updated families."""
         jobs: dict[str, Aria2Job] = {}
         for gid, family in found.items():
             if (job := self._jobs.get(gid)) is None or gid in self._verified:
@@ -340,67 +343,65 @@ class Aria2Downloader:
                 if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
                     continue
                 if refusal and refusal.for_cookies:
-                    if better := http_workarounds.without_cookies(job, fold(gid, family), response):
-                        jobs[gid] = better
-                elif has_failed and (better := http_workarounds.behind_mirrors(job, self._responses, refusal)):
+                    if corrected := http_workarounds.without_cookies(job, fold(gid, family), response):
+                        jobs[gid] = corrected
+                elif has_failed and (corrected := http_workarounds.behind_mirrors(job, self._responses, refusal)):
                     if all(entry.status in _ENDED for entry in family):
-                        jobs[gid] = better
+                        jobs[gid] = corrected
                     else:  # wait for the redirects of the other files, so that one restart is enough
                         found[gid] = [
                             Entry(gid=one.gid, status="waiting") if one.status == "error" else one for one in family
                         ]
-                elif better := http_workarounds.corrected(
+                elif corrected := http_workarounds.corrected(
                     job, fold(gid, family), response, refusal, has_children=len(family) > 1
                 ):
-                    jobs[gid] = http_workarounds.behind_web_seed(better, self._responses, refusal)
+                    jobs[gid] = http_workarounds.behind_web_seed(corrected, self._responses, refusal)
                     if response and family[0].status == "complete":
                         await self._delete_wrong_file(job)
         if not jobs:
             return found
         refusals = dict(zip(jobs, await self._start_all(list(jobs.values())), strict=True))
-        begun = {gid: [Entry(gid=gid, status="waiting")] for gid, refusal in refusals.items() if refusal is None}
-        return found | begun
+        restarted = {gid: [Entry(gid=gid, status="waiting")] for gid, refusal in refusals.items() if refusal is None}
+        return found | restarted
 
     async def _delete_wrong_file(self, job: Job) -> None:
         """Delete the page that a job has downloaded instead of its file."""
         [files] = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (job.gid,))])
         with contextlib.suppress(OSError):
-            await asyncio.to_thread((job.folder / Path(_value(files)[0]["path"]).name).unlink)
+            await asyncio.to_thread((job.folder / Path(_unless_refused(files)[0]["path"]).name).unlink)
 
     async def _families(self) -> dict[str, list[Entry]]:
-        return families(await self._listed(self._supervisor.rpc), self._folders())
+        return families(await self._listed(self._supervisor.rpc), self._metalink_gids())
 
-    def _folders(self) -> dict[str, str]:
+    def _metalink_gids(self) -> dict[str, str]:
         """Return GIDs by folder, for jobs whose downloads get other GIDs from aria2."""
         metalinks = (job for job in self._jobs.values() if job.document and job.document.kind == "metalink")
         return {str(job.folder): job.gid for job in metalinks}
 
     async def _listed(self, rpc: Rpc) -> list[Entry]:
-        return entries(map(_value, await rpc.multicall(_LISTS)))
+        return entries(map(_unless_refused, await rpc.multicall(_LIST_CALLS)))
 
     async def _checked(self, downloads: dict[str, Download]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""
         ended = [d for d in downloads.values() if d.status == "complete" and d.gid not in self._verified]
         # Check only once: the files are moved afterwards.
-        if fresh := [job for download in ended if (job := self._jobs.get(download.gid))]:
-            for job, fault in zip(fresh, await asyncio.to_thread(check_completed, fresh), strict=True):
-                if isinstance(fault, Aria2Job):
-                    following = (
-                        http_workarounds.hide_shared_cookies(fault, self._responses) if job.hide_cookies else fault
-                    )
-                    [refusal] = await self._start_all([following])
+        if jobs := [job for download in ended if (job := self._jobs.get(download.gid))]:
+            for job, result in zip(jobs, await asyncio.to_thread(check_completed, jobs), strict=True):
+                if isinstance(result, Aria2Job):
+                    if job.hide_cookies:
+                        result = http_workarounds.hide_shared_cookies(result, self._responses)
+                    [refusal] = await self._start_all([result])
                     if isinstance(refusal, Unavailable):
                         raise refusal
                     if refusal is None:
                         downloads[job.gid] = Download(gid=job.gid, status="waiting")
                         continue
-                    fault = Fault(BAD_TORRENT, refusal.message)
-                if fault is None:
+                    result = Fault(BAD_TORRENT, refusal.message)
+                if result is None:
                     self._verified.add(job.gid)
                     continue
-                code, reason = fault
                 downloads[job.gid] = msgspec.structs.replace(
-                    downloads[job.gid], status="error", error_code=code, error_message=reason
+                    downloads[job.gid], status="error", error_code=result.code, error_message=result.reason
                 )
         return downloads
 
@@ -409,7 +410,7 @@ class Aria2Downloader:
         aria2 = await Aria2Process.start(self._program, self._data, self._flags)
         try:
             while (limits := self._limits) is not None:
-                await _limit(aria2.rpc, limits)
+                await _apply_limits(aria2.rpc, limits)
                 if limits is self._limits:  # otherwise the limits have changed in the meantime
                     break
         except BaseException as error:
@@ -448,7 +449,7 @@ class Aria2Downloader:
             asyncio.get_running_loop().call_soon(callback)
 
 
-async def _limit(rpc: Rpc, limits: Aria2Limits) -> None:
+async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:
     try:
         await rpc.call("aria2.changeGlobalOption", global_options(limits))
     except Refused as refused:
@@ -459,7 +460,7 @@ def _host_of(job: Job) -> str:
     return split(job.urls[0]).host if job.urls else ""
 
 
-def _removal(entry: Entry) -> Call:
+def _removal_call(entry: Entry) -> Call:
     """Return the next call that removes the download. It is forced, because contacting trackers can take a minute."""
     if entry.status in ("active", "waiting", "paused"):
         return Call("aria2.forceRemove", (entry.gid,))
@@ -470,7 +471,7 @@ def _removal_timed_out(gid: str) -> Unavailable:
     return Unavailable("engine.not_removed", gid=gid)
 
 
-def _value(answer: Any) -> Any:
+def _unless_refused(answer: Any) -> Any:
     if isinstance(answer, Refused):
         raise Unavailable("engine.list_refused", reason=answer.message)
     return answer

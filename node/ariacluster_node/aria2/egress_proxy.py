@@ -80,7 +80,7 @@ class Route(NamedTuple):
         if any(_matches(target.host.strip("[]"), entry.strip()) for entry in self.no_proxy.lower().split(",")):
             return None
         proxy = dict(self.proxies).get(target.scheme)
-        # For the node's proxy, the owner's link to this machine would mean another one.
+        # Bypass the node's proxy for a permitted server on this machine: to the proxy, `localhost` is its own machine.
         return None if proxy and proxy.of_node and self.has_local_server(target.host) else proxy
 
     def has_local_server(self, host: str) -> bool:
@@ -122,11 +122,11 @@ def _matches(host: str, entry: str) -> bool:
 Lookup = Callable[[str], Awaitable[list[str]]]
 """Returns the IP addresses of a host. Raises `OSError`."""
 
-REMEMBERED_S = 30.0
+LOOKUP_TTL_S = 30.0
 """Time for which the addresses of a host are used again: aria2 opens up to 16 connections to it at once."""
 
 MAX_HOSTS = 1024
-"""Hosts that are remembered."""
+"""Hosts whose addresses are cached."""
 
 MAX_LOOKUPS = 8
 
@@ -145,7 +145,7 @@ _HOP_HEADERS = re.compile(rb"\r\n(?:proxy-authorization|connection):[^\r]*", re.
 
 
 class Refusal(Exception):
-    """A refused connection. `code`: see `aria2_errors.CAUSES`. `token` marks its response in aria2's log.
+    """A refused connection. `code`: see `retry.CAUSES`. `token` marks its response in aria2's log.
     `for_cookies`: the server would have got those of other downloads."""
 
     def __init__(self, code: int, *, for_cookies: bool = False) -> None:
@@ -170,13 +170,13 @@ class EgressProxy:
         self.refusals: dict[str, Refusal] = {}
         """The latest refusal by GID."""
         self.responses = ResponseLog()
-        """That of the running aria2c, which knows whose cookies it has."""
+        """The log of the running aria2c. It tells which downloads the cookies in aria2 belong to."""
         self._lookup = lookup
         self._allow_local = allow_local
         self._proxies = proxies or {}
         self._listeners: dict[Route, _Listener] = {}
         self._limiter = TunnelLimiter()
-        self._exposed: weakref.WeakKeyDictionary[Tunnel, tuple[str, Visitor]] = weakref.WeakKeyDictionary()
+        self._cookie_tunnels: weakref.WeakKeyDictionary[Tunnel, tuple[str, Visitor]] = weakref.WeakKeyDictionary()
         """Site and visitor of the tunnels in which aria2 sends shared cookies through the proxy of a task."""
         self._padding: web.AppRunner | None = None
         self._opening = asyncio.Lock()
@@ -201,7 +201,7 @@ class EgressProxy:
         options = options_of(job)
         urls = [split(url) for url in job.urls]
         # aria2 itself would wait minutes for a dead name server.
-        needs_lookup = any("http" in url.scheme and not _address_of(url.host) for url in urls)
+        needs_lookup = any("http" in url.scheme and not _ip_address_of(url.host) for url in urls)
         # For a Metalink, aria2 doesn't report that the mirrors are unreachable.
         needs_proxy = job.metalink_mirrors or job.has_secrets or job.padding_seeds or job.repair_headers
         route = route_of(job.options, self._proxies)._replace(
@@ -215,7 +215,8 @@ class EgressProxy:
             and not route.has_own_proxy
             and not self.responses.has_cookies_for((job.document or job).links)
         ):
-            # Its owner can't read what it gets with later cookies, and it must not lose its trackers while it seeds.
+            # Later cookies need no refusal: without a proxy of its own, the torrent's owner can't read the requests.
+            # A refusal would cut the torrent off from its trackers while it seeds.
             route = route._replace(shares_cookies=False)
         if any(header.lower().startswith("host") for header in options["header"]):
             for url in map(split, job.links):  # aria2's log shows their cookies under the name in the header
@@ -237,7 +238,7 @@ class EgressProxy:
         return options | {
             **{f"{scheme}-proxy": url for scheme, url in proxies.items()},
             "proxy-method": options.get("proxy-method", "get") if can_get else "tunnel",
-            "no-proxy": "",  # not even for an IP address, which may become one of this machine
+            "no-proxy": "",  # also check IP addresses: this machine may get such an address later
         }
 
     @contextlib.asynccontextmanager
@@ -246,11 +247,11 @@ class EgressProxy:
     ) -> AsyncIterator[Mapping[str, str]]:
         """Yield the proxy URLs by scheme that lead the node's own requests the same way as a download with these options;
         none if it uses no proxy and no server on this machine."""
-        route, user = route_of(options, self._proxies)._replace(local_servers=local_servers), secrets.token_hex(8)
+        route, request_id = route_of(options, self._proxies)._replace(local_servers=local_servers), secrets.token_hex(8)
         try:
-            yield await self._open(route, user) if route.proxies or local_servers else {}
+            yield await self._open(route, request_id) if route.proxies or local_servers else {}
         finally:
-            self.forget(user)
+            self.forget(request_id)
 
     def forget(self, gid: str) -> None:
         """Forget a download that aria2 no longer has. The usual route stays open, so that its connections can be reused."""
@@ -302,8 +303,8 @@ class EgressProxy:
         except Refusal as refusal:
             if refusal.code == LOCAL_SERVER:
                 log.warning("download from this machine refused", task=gid, host=target.host)
-            known = self.refusals.get(gid)
-            if self._is_admitted(route, gid) and not (known and known.code == OTHER_SERVER != refusal.code):
+            previous = self.refusals.get(gid)
+            if self._is_admitted(route, gid) and not (previous and previous.code == OTHER_SERVER != refusal.code):
                 self.refusals[gid] = refusal  # a dead mirror must not hide the redirect of another one
             status = f"HTTP/1.1 {REFUSED_STATUS} {refusal.token}"
             tunnel.transport.write(f"{status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
@@ -331,7 +332,7 @@ class EgressProxy:
                 raise Refusal(OTHER_SERVER, for_cookies=True)
             self._visit(route, target.host, visitor)  # the downloads of a route share their connections
             if route.shares_cookies and visitor.proxy:
-                self._exposed[tunnel] = site_of(target.host), visitor
+                self._cookie_tunnels[tunnel] = site_of(target.host), visitor
         if proxy is None:
             is_permitted = route.is_permitted(target) or self._is_ftp_data(route, target)
             return await self._dial(target.host, target.port, allow_local=self._allow_local, is_permitted=is_permitted)
@@ -340,9 +341,9 @@ class EgressProxy:
         return await self._dial(proxy.host, proxy.port, allow_local=self._allow_local or proxy.of_node)
 
     def _visit(self, key: Route | str, host: str, visitor: Visitor) -> None:
-        """Note who gets the next cookies of the host. The proxy of another task must not wait for them in an open tunnel."""
+        """Record who gets the host's next cookies. Close the tunnels in which aria2 would show them to another task's proxy."""
         self.responses.add_visitor(key, host, visitor)
-        for tunnel, (site, other) in list(self._exposed.items()):
+        for tunnel, (site, other) in list(self._cookie_tunnels.items()):
             if site == site_of(host) and not other.may_read(visitor):
                 tunnel.abort()
 
@@ -378,11 +379,11 @@ class EgressProxy:
 
     async def _addresses(self, host: str) -> list[str]:
         """Return the addresses of a host; none if it is unknown. Looks each host up once for all connections."""
-        if address := _address_of(host):
+        if address := _ip_address_of(host):
             return [address]
         now = asyncio.get_running_loop().time()
         since, lookup = self._lookups.get(host, (0.0, None))
-        if lookup is None or (lookup.done() and now - since > REMEMBERED_S):
+        if lookup is None or (lookup.done() and now - since > LOOKUP_TTL_S):
             lookup = asyncio.create_task(self._look_up(host))
             self._lookups[host] = now, lookup
             if len(self._lookups) > MAX_HOSTS:
@@ -397,7 +398,7 @@ class EgressProxy:
             return []
 
 
-def _address_of(host: str) -> str:
+def _ip_address_of(host: str) -> str:
     """Return the IP address; empty if the host is a name."""
     try:
         return str(ipaddress.ip_address(host.strip("[]")))

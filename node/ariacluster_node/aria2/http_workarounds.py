@@ -1,4 +1,8 @@
-"""Start a download again where aria2 only needs another address or option. That costs the task no attempt."""
+"""Restart a download that aria2 mishandles (redirects, cookies, file names, malformed headers) with another address or option.
+
+The task loses no attempt. For example, aria2 would send your password to a redirect's target, so the egress proxy blocks the
+redirect, and the download restarts at the target without the password.
+"""
 
 import re
 
@@ -52,15 +56,15 @@ def corrected(
         return replace(job, repair_headers=True)
     if has_children and download.error_code in (_CANNOT_OPEN, _CANNOT_CREATE, _CANNOT_CREATE_FOLDER):
         return for_metalink_itself(job)
-    better = _after_response(job, download, response) if response else None
+    replacement = _after_response(job, download, response) if response else None
     is_stuck = _is_stuck(job, download)
-    if better is None and is_stuck and refusal and refusal.code == retry.OTHER_SERVER:
-        better = (has_children and for_metalink_itself(job)) or replace(job, anonymous=True)
-    if better is None and is_stuck and job.mirror_redirects and job.sends_secrets:
-        better = replace(job, anonymous=True)  # the addresses may have expired, and the mirrors may need no login
-    if better is None and _REJECTED.search(download.error_message) and "Cookie:" in options_of(job)["header"]:
-        better = replace(job, avoid_empty_header=True)
-    return better and replace(better, restarts=job.restarts + 1)
+    if replacement is None and is_stuck and refusal and refusal.code == retry.OTHER_SERVER:
+        replacement = (has_children and for_metalink_itself(job)) or replace(job, anonymous=True)
+    if replacement is None and is_stuck and job.mirror_redirects and job.sends_secrets:
+        replacement = replace(job, anonymous=True)  # the addresses may have expired, and the mirrors may need no login
+    if replacement is None and _REJECTED.search(download.error_message) and "Cookie:" in options_of(job)["header"]:
+        replacement = replace(job, avoid_empty_header=True)
+    return replacement and replace(replacement, restarts=job.restarts + 1)
 
 
 def hide_shared_cookies(job: Aria2Job, responses: ResponseLog) -> Aria2Job:
@@ -94,7 +98,7 @@ def without_cookies(job: Aria2Job, download: Download, response: Response | None
 
 
 def _is_stuck(job: Aria2Job, download: Download) -> bool:
-    """A torrent doesn't fail without its trackers and web seeds: it waits."""
+    """Return whether the download has failed. A torrent without data counts, too: it waits forever for refused trackers."""
     is_torrent = job.document is not None and job.document.kind == "torrent"
     return download.status == "error" or (is_torrent and not download.completed)
 
@@ -127,7 +131,7 @@ def behind_web_seed(job: Aria2Job, responses: ResponseLog, refusal: Refusal | No
 
 
 def for_metalink_itself(job: Aria2Job) -> Aria2Job | None:
-    """Return the job that saves the Metalink which aria2 has followed in vain; None if there is none."""
+    """Return the job that saves the Metalink whose files aria2 could not download; None if there is none."""
     if job.document or job.save_metalink or job.urls[0].startswith("magnet:"):
         return None
     return replace(job, save_metalink=True, out=f"{job.gid}.meta4")
@@ -139,14 +143,14 @@ def _after_response(job: Aria2Job, download: Download, response: Response) -> Ar
     if response.missed_location:
         return _redirected(job, response.missed_location)
     if download.error_code in (_CANNOT_OPEN, _CANNOT_CREATE) and job.out is None:
-        name = name_of(job, response) or _last_part(job.urls[0])
+        name = name_of(job, response) or _file_name_in(job.urls[0])
         if ends_in_dots(response.location):
             return replace(job, out=name or DEFAULT_NAME)
-        names = (name, _last_part(response.location))
+        names = (name, _file_name_in(response.location))
         if any(len(one.encode()) > MAX_PARTIAL_NAME_BYTES or portable(one) != one for one in names):
             return replace(job, out=portable(name))
     if job.out is None and not unusable_name(job):
-        saved_as = name_from_header(response.disposition) or _last_part(response.location)
+        saved_as = name_from_header(response.disposition) or _file_name_in(response.location)
         if is_reserved(saved_as):
             return replace(job, out=saved_as)
     if download.status != "error" and not response.is_page:
@@ -166,14 +170,14 @@ def _redirected(job: Aria2Job, url: str) -> Aria2Job | None:
     return replace(job, urls=(url,), anonymous=not is_trusted(url, job.links)) if split(url).scheme in PORTS else None
 
 
-def _last_part(url: str) -> str:
+def _file_name_in(url: str) -> str:
     return to_file_name(decoded(split(url).path))
 
 
 def name_of(job: Aria2Job, response: Response) -> str:
     """Return the name that a browser would give the file; empty if aria2's is right."""
     location = response.location or (job.urls[0] if job.is_redirected else "")
-    of_link = name_after_redirect(job.links[0], _last_part(location)) if location else unusable_name(job)
+    of_link = name_after_redirect(job.links[0], _file_name_in(location)) if location else unusable_name(job)
     name = name_from_header(response.disposition) or of_link
     return portable(name) if job.out == portable(name) else name  # the disk has refused the name
 

@@ -22,7 +22,22 @@ from ariacluster_node.system.child_environment import child_environment
 log = structlog.get_logger()
 
 GRACE_S = 5.0
-"""Time for aria2c to save its control files before it is killed."""
+"""Time for aria2c to save its control files after SIGTERM, before it is killed. It usually needs a second."""
+
+_START_TIMEOUT_S = 15.0
+"""aria2c answers after 0.05 s on an idle machine, but a small or busy one needs much longer."""
+
+_CONNECT_RETRY_S = 0.02
+
+_LOG_PAUSE_S = 0.05
+"""aria2 writes a dozen lines per file. Waking up for each costs more than parsing them."""
+
+MAX_MEMORY_BYTES = 2 * 1024**3
+"""Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
+pieces. Above the limit it crashes, and the node finds the download that is to blame."""
+
+_START_ATTEMPTS = 5
+"""Another program may take a free port before aria2c binds it."""
 
 _CLOCK_STEP_S = 2.0
 """Tolerance for a process's start time, which depends on the wall clock."""
@@ -43,12 +58,12 @@ class _ProcessId(msgspec.Struct, frozen=True):
         """Return the process if it still runs and is not a zombie."""
         try:
             process = psutil.Process(self.pid)
-            now = _ProcessId.of(process)
+            current = _ProcessId.of(process)
             if process.status() in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
                 return None
         except psutil.Error:
             return None
-        return process if now.name == self.name and abs(now.started - self.started) < _CLOCK_STEP_S else None
+        return process if current.name == self.name and abs(current.started - self.started) < _CLOCK_STEP_S else None
 
 
 class _PidFile(msgspec.Struct, frozen=True):
@@ -62,16 +77,16 @@ def write_pid_file(data: Path, pid: int) -> None:
         record = _PidFile(_ProcessId.of(psutil.Process(pid)), _ProcessId.of(psutil.Process()))
     except psutil.Error:  # it has exited already, which the caller reports
         return
-    path = _path(data)
-    fresh = path.with_suffix(".new")
-    fresh.write_bytes(msgspec.json.encode(record))
-    fresh.replace(path)
+    path = _pid_file(data)
+    temporary = path.with_suffix(".new")
+    temporary.write_bytes(msgspec.json.encode(record))
+    temporary.replace(path)
 
 
 def stop_orphan(data: Path) -> None:
     """Stop the recorded aria2c if its node no longer runs. Blocks for up to 10 s."""
     try:
-        record = msgspec.json.decode(_path(data).read_bytes(), type=_PidFile)
+        record = msgspec.json.decode(_pid_file(data).read_bytes(), type=_PidFile)
     except (OSError, msgspec.MsgspecError):
         return
     aria2 = record.aria2.find()
@@ -91,26 +106,8 @@ def stop_orphan(data: Path) -> None:
         log.warning("orphaned aria2 not stopped", pid=aria2.pid, error=type(error).__name__)
 
 
-def _path(data: Path) -> Path:
+def _pid_file(data: Path) -> Path:
     return data / "aria2c.pid"
-
-
-_START_TIMEOUT_S = 15.0
-"""It answers after 0.05 s on an idle machine."""
-
-_CONNECT_RETRY_S = 0.02
-_TERM_S = 5.0
-"""After SIGTERM it saves its control files and is gone in a second."""
-
-_LOG_PAUSE_S = 0.05
-"""aria2 writes a dozen lines per file. Waking up for each costs more than parsing them."""
-
-MAX_MEMORY_BYTES = 2 * 1024**3
-"""Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
-pieces. Above the limit it crashes, and the node finds the download that is to blame."""
-
-_TRIES = 5
-"""Another program may take a free port before aria2c binds it."""
 
 
 class Aria2Process:
@@ -129,13 +126,13 @@ class Aria2Process:
         self._watch_log()
 
     @classmethod
-    async def start(cls, program: Program, data: Path, limits: Aria2Flags) -> "Aria2Process":
+    async def start(cls, program: Program, data: Path, flags: Aria2Flags) -> "Aria2Process":
         """Start aria2c on free ports. `data`: absolute path of the data folder. Raises `StartFailed`."""
         await asyncio.to_thread(stop_orphan, data)
         failure = ""
-        for _ in range(_TRIES):
+        for _ in range(_START_ATTEMPTS):
             try:
-                return await _start_once(program, data, limits)
+                return await _start_once(program, data, flags)
             except Unavailable as error:
                 failure = error.detail
                 log.info("aria2 did not start", reason=failure)
@@ -181,20 +178,20 @@ def _limit_memory(pid: int) -> None:
                 process.rlimit(psutil.RLIMIT_DATA, (MAX_MEMORY_BYTES, hard))
 
 
-async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2Process:
+async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2Process:
     """Raise `Unavailable` if aria2c exits or does not respond, or if another program has its port."""
     secret = secrets.token_hex(16)
     secret_file, error_file = data / "aria2c.secret.conf", data / "aria2c.err"
     rpc_port = _free_port()
-    flags = command_line(limits, data=data, secret_file=secret_file, rpc_port=rpc_port)
+    arguments = command_line(flags, data=data, secret_file=secret_file, rpc_port=rpc_port)
     process: asyncio.subprocess.Process | None = None
     log_pipe, log_end = open_pipe()
     try:
         try:
-            proxy = f"all-proxy={limits.proxy}\n" if limits.proxy else ""
+            proxy = f"all-proxy={flags.proxy}\n" if flags.proxy else ""
             await asyncio.to_thread(_write_private, secret_file, f"rpc-secret={secret}\n{proxy}")
-            if limits.ca_file:
-                await asyncio.to_thread(_write_ca_bundle, data / CA_BUNDLE, limits.ca_file)
+            if flags.ca_file:
+                await asyncio.to_thread(_write_ca_bundle, data / CA_BUNDLE, flags.ca_file)
             errors = await asyncio.to_thread(_open_private, error_file)
         except OSError as error:
             raise _unwritable(data, error) from None
@@ -202,7 +199,7 @@ async def _start_once(program: Program, data: Path, limits: Aria2Flags) -> Aria2
             process = await asyncio.create_subprocess_exec(
                 program.path,
                 *program.flags,
-                *flags,
+                *arguments,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=log_end,
                 stderr=errors,
@@ -276,7 +273,7 @@ async def _terminate(process: asyncio.subprocess.Process, *, gently: bool) -> No
         if gently and process.returncode is None:
             process.terminate()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), _TERM_S)
+                await asyncio.wait_for(process.wait(), GRACE_S)
         if process.returncode is None:
             process.kill()
     await process.wait()

@@ -25,7 +25,7 @@ MAX_RESPONSES = 20_000
 """Number of responses to keep: more than aria2 has downloads."""
 
 MAX_VISITORS = 3
-"""Visitors to keep for a site. With three, one is foreign to every download."""
+"""Visitors to keep for a site. Among three different ones, at least one is foreign to any download, so more add nothing."""
 
 PIPE_BYTES = 1024 * 1024
 """aria2 waits when the pipe is full. This is enough for several thousand lines while the node is busy."""
@@ -110,13 +110,13 @@ class ResponseLog:
         """By site: the visitors that it had when it set a cookie."""
         self._visits: dict[Hashable, dict[str, set[Visitor]]] = {}
         """The current visitors, by the key of their visit and by site."""
-        self._found: dict[str, Response] = {}
+        self._responses: dict[str, Response] = {}
         """By folder, link and token."""
         self._by_connection: dict[bytes, Response] = {}
         self._refusals: dict[str, None] = {}
         self._refused_paths: set[Path] = set()
         self._is_request = False
-        self._rest = b""
+        self._partial_line = b""
         self._headers: list[bytes] | None = None
         self._connection = b""
         self._latest: Response | None = None
@@ -146,18 +146,18 @@ class ResponseLog:
     def has_foreign_cookies(self, host: str, visitor: Visitor) -> bool:
         """Return whether aria2 may have a cookie for the host that came by another proxy, or in return for another login."""
         site = site_of(host)
-        may_have_any = site in self._cookie_sites or visitor.proxy is not None  # a proxy can wait until they are set
+        may_have_any = site in self._cookie_sites or visitor.proxy is not None  # a proxy may stall until some are set
         return may_have_any and not all(
             map(visitor.may_read, self._visitors_of(site).union(self._owners.get(site, ())))
         )
 
     def find(self, folder: Path, urls: Sequence[str], token: str = "") -> Response | None:
         """Return the response of a download; with `token`, the one that ended in this refusal."""
-        return self._found.get(token) or self._found.get(str(folder)) or next(self.latest(urls), None)
+        return self._responses.get(token) or self._responses.get(str(folder)) or next(self.latest(urls), None)
 
     def latest(self, urls: Sequence[str]) -> Iterator[Response]:
         """Return the response to the latest request for each link."""
-        return filter(None, (self._found.get(_key_of(url)) for url in urls))
+        return filter(None, (self._responses.get(_key_of(url)) for url in urls))
 
     def has_refusal(self, token: str) -> bool:
         """Return whether aria2 has received this refusal of the egress proxy."""
@@ -174,12 +174,12 @@ class ResponseLog:
     def forget(self, folder: Path, urls: Sequence[str]) -> None:
         self._refused_paths -= self.refused_paths(folder)
         for key in (str(folder), *map(_key_of, urls)):
-            self._found.pop(key, None)
+            self._responses.pop(key, None)
 
     def feed(self, data: bytes) -> None:
         """Parse the next part of the log."""
-        *lines, rest = (self._rest + data).split(b"\n")
-        self._rest = rest[:MAX_LINE_BYTES]
+        *lines, rest = (self._partial_line + data).split(b"\n")
+        self._partial_line = rest[:MAX_LINE_BYTES]
         for line in lines:
             if self._headers is not None:
                 self._read_header(line.removesuffix(b"\r"))
@@ -192,8 +192,8 @@ class ResponseLog:
             elif b"errNum=" in line and (found := _REFUSED_FILE.match(line)):
                 self._refused_paths.add(Path(os.fsdecode(found[1])))
             elif self._latest and b"The segment file" in line and (found := _CONTROL_FILE.match(line)):
-                if (folder := os.fsdecode(found[1])) not in self._found:
-                    _remember(self._found, folder, self._latest)
+                if (folder := os.fsdecode(found[1])) not in self._responses:
+                    _put_bounded(self._responses, folder, self._latest)
                 self._latest = None
 
     def _read_header(self, line: bytes) -> None:
@@ -212,7 +212,7 @@ class ResponseLog:
             name.strip().lower(): value.strip() for name, _, value in (line.partition(b":") for line in headers[::-1])
         }
         if words[1] == str(REFUSED_STATUS):
-            _remember(self._refusals, words[2], None)
+            _put_bounded(self._refusals, words[2], None)
         if self._is_request:
             self._read_request(words[0], words[1], fields)
         elif response := self._by_connection.get(self._connection):
@@ -226,21 +226,21 @@ class ResponseLog:
         response = self._by_connection.get(self._connection)
         if response is None or not response.redirect:
             response, key = Response(), _key_of(url)
-            if b"range" in fields and (earlier := self._found.get(key)):
+            if b"range" in fields and (earlier := self._responses.get(key)):
                 response.first = earlier.first or (earlier if earlier.is_success else None)
-            _remember(self._by_connection, self._connection, response)
-            _remember(self._found, key, response)
+            _put_bounded(self._by_connection, self._connection, response)
+            _put_bounded(self._responses, key, response)
         response.url, response.redirect = url, b""
 
     def _read_response(self, response: Response, status: str, reason: str, fields: dict[bytes, bytes]) -> None:
         if b"set-cookie" in fields:
             site = site_of(split(response.url).host)
-            _remember(self._cookie_sites, site, None)
+            _put_bounded(self._cookie_sites, site, None)
             for visitor in self._visitors_of(site):
                 self.add_owner(site, visitor)
         if status == str(REFUSED_STATUS) and reason.isalnum():
             response.is_refused = True
-            _remember(self._found, reason, response)
+            _put_bounded(self._responses, reason, response)
         elif status.startswith("3") and b"location" in fields:
             response.redirect = fields[b"location"]
             response.redirect_sets_cookie = b"set-cookie" in fields
@@ -251,15 +251,15 @@ class ResponseLog:
             response.disposition = fields.get(b"content-disposition", b"")
             response.media_type = fields.get(b"content-type", b"").partition(b";")[0].strip().lower().decode("latin-1")
             response.encoding = fields.get(b"content-encoding", b"").lower().removeprefix(b"identity")
-            known = {name: fields.get(name.lower().encode(), b"").decode("latin-1") for name in _TEXT_HEADERS}
+            text_headers = {name: fields.get(name.lower().encode(), b"").decode("latin-1") for name in _TEXT_HEADERS}
             now = self.clock.now() if self.clock else round(time.time() * 1000)
             response.is_success = status.startswith("2")
-            response.validator = validator_of(known, now) if response.is_success else ""
-            response.etag = known["ETag"].removeprefix("W/").strip('"')
-            response.last_modified = known["Last-Modified"]
+            response.validator = validator_of(text_headers, now) if response.is_success else ""
+            response.etag = text_headers["ETag"].removeprefix("W/").strip('"')
+            response.last_modified = text_headers["Last-Modified"]
             if status == "206" and response.first:
                 response.first.has_range_mismatch |= _content_differs(response, response.first)
-            response.retry_after = retry_after_of(known, now)
+            response.retry_after = retry_after_of(text_headers, now)
             self._latest = response
         del self._by_connection[self._connection]
 
@@ -311,20 +311,20 @@ def _add_visitor(by_site: dict[str, set[Visitor]], site: str, visitor: Visitor) 
     visitors = by_site.pop(site, set())
     if len(visitors) < MAX_VISITORS:
         visitors.add(visitor)
-    _remember(by_site, site, visitors)
+    _put_bounded(by_site, site, visitors)
 
 
-def _remember(known: dict[K, V], key: K, value: V) -> None:
-    known[key] = value
-    if len(known) > MAX_RESPONSES:
-        del known[next(iter(known))]
+def _put_bounded(mapping: dict[K, V], key: K, value: V) -> None:
+    mapping[key] = value
+    if len(mapping) > MAX_RESPONSES:
+        del mapping[next(iter(mapping))]
 
 
 def open_pipe() -> tuple[int, int]:
-    """Return the ends of a pipe for the log: to read without waiting, and to write."""
+    """Return the non-blocking read end and the write end of a pipe for the log."""
     reader, writer = os.pipe()
     os.set_blocking(reader, False)
     if hasattr(fcntl, "F_SETPIPE_SZ"):
-        with suppress(OSError):  # more than a user may have
+        with suppress(OSError):  # the size may exceed the user's limit
             fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     return reader, writer

@@ -15,18 +15,18 @@ from ariacluster.domain.member import host_port
 
 log = structlog.get_logger()
 
-CALL_S = 10.0
+CALL_TIMEOUT_S = 10.0
 """aria2 answers in milliseconds; one that takes this long hangs."""
 
-UPLOAD_S = 60.0
+UPLOAD_TIMEOUT_S = 60.0
 """aria2 takes a second or two for the largest document, and more on a small machine."""
 
-_CHUNK = 3 * 64 * 1024
+_CHUNK_BYTES = 3 * 64 * 1024
 """Bytes encoded at a time: a multiple of three, so that the base64 parts can be joined."""
 
 _LOOPBACKS = ("127.0.0.1", "[::1]")
 
-_CLOSE_S = 0.5
+_CLOSE_TIMEOUT_S = 0.5
 """A hanging aria2c does not complete the closing handshake."""
 
 DOWN = "engine.restarting"
@@ -77,7 +77,7 @@ class Rpc:
         self._socket = socket
         self._token = f"token:{secret}"
         self._ids = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[Any]] = {}
+        self._pending: dict[int, asyncio.Future[Any]] = {}
         self._reader = asyncio.create_task(self._read())
 
     @classmethod
@@ -89,7 +89,7 @@ class Rpc:
         """
         session = aiohttp.ClientSession()
         try:
-            async with asyncio.timeout(CALL_S):
+            async with asyncio.timeout(CALL_TIMEOUT_S):
                 socket = await _connect(session, port)
         except (aiohttp.ClientError, OSError, TimeoutError):
             await session.close()
@@ -106,11 +106,11 @@ class Rpc:
             raise
         return rpc
 
-    async def call(self, method: str, *params: Any, timeout: float = CALL_S) -> Any:
+    async def call(self, method: str, *params: Any, timeout: float = CALL_TIMEOUT_S) -> Any:
         """Return the result. Raises `Refused`, or `Unavailable` if the connection ends or `timeout` seconds pass."""
         return await self._send(method, [self._token, *params], timeout)
 
-    async def multicall(self, calls: Sequence[Call], *, timeout: float = CALL_S) -> list[Any]:
+    async def multicall(self, calls: Sequence[Call], *, timeout: float = CALL_TIMEOUT_S) -> list[Any]:
         """Run the calls atomically and return their results in order, with a `Refused` for each failed one."""
         inner = [{"methodName": call.method, "params": [self._token, *call.params]} for call in calls]
         answers = await self._send("system.multicall", [inner], timeout)
@@ -129,13 +129,13 @@ class Rpc:
 
         async def body() -> AsyncIterator[bytes]:
             yield head
-            for begin in range(0, len(data), _CHUNK):
-                yield binascii.b2a_base64(data[begin : begin + _CHUNK], newline=False)
+            for begin in range(0, len(data), _CHUNK_BYTES):
+                yield binascii.b2a_base64(data[begin : begin + _CHUNK_BYTES], newline=False)
             yield tail
 
         length = len(head) + (len(data) + 2) // 3 * 4 + len(tail)
         host, port, *_ = self._socket.get_extra_info("peername")
-        timeout = aiohttp.ClientTimeout(total=UPLOAD_S)
+        timeout = aiohttp.ClientTimeout(total=UPLOAD_TIMEOUT_S)
         try:
             async with self._session.post(
                 f"http://{host_port(host, port)}/jsonrpc",
@@ -145,7 +145,7 @@ class Rpc:
             ) as response:
                 answer = _decode(await response.read())
         except TimeoutError:
-            raise Unavailable("engine.upload_timeout", seconds=f"{UPLOAD_S:g}") from None
+            raise Unavailable("engine.upload_timeout", seconds=f"{UPLOAD_TIMEOUT_S:g}") from None
         except (aiohttp.ClientError, ConnectionError, msgspec.MsgspecError):
             raise Unavailable(DOWN) from None
         return Refused(answer.error.code, answer.error.message) if answer.error else answer.result
@@ -161,9 +161,9 @@ class Rpc:
     async def _send(self, method: str, params: list[Any], timeout: float) -> Any:
         if self.closed.is_set():
             raise Unavailable(DOWN)
-        number = next(self._ids)
-        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
-        request = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
+        request_id = next(self._ids)
+        answer = self._pending[request_id] = asyncio.get_running_loop().create_future()
+        request = {"jsonrpc": "2.0", "id": request_id, "method": method, "params": params}
         try:
             async with asyncio.timeout(timeout):
                 await self._socket.send_str(msgspec.json.encode(request).decode())
@@ -173,7 +173,7 @@ class Rpc:
         except (aiohttp.ClientError, ConnectionError):
             raise Unavailable(DOWN) from None
         finally:
-            self._waiting.pop(number, None)
+            self._pending.pop(request_id, None)
 
     async def _read(self) -> None:
         try:
@@ -191,7 +191,7 @@ class Rpc:
                 self.on_event(message.method, event.get("gid", ""))
             return
         self.before_answer()
-        answer = self._waiting.get(message.id)
+        answer = self._pending.get(message.id)
         if answer is None or answer.done():  # the caller has timed out
             return
         if message.error is not None:
@@ -201,7 +201,7 @@ class Rpc:
 
     def _end(self) -> None:
         self.closed.set()
-        for answer in self._waiting.values():
+        for answer in self._pending.values():
             if not answer.done():
                 answer.set_exception(Unavailable(DOWN))
 
@@ -219,7 +219,7 @@ async def _connect(session: aiohttp.ClientSession, port: int) -> _Socket:
                 f"ws://{host}:{port}/jsonrpc",
                 decode_text=False,
                 max_msg_size=0,  # our aria2c is trusted, and a list of 10,000 downloads has megabytes
-                timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_S),
+                timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSE_TIMEOUT_S),
             )
         except (aiohttp.ClientError, OSError):
             if host == _LOOPBACKS[-1]:

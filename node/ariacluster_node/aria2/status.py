@@ -90,7 +90,7 @@ def fold(root: str, family: Iterable[Entry]) -> Download:
     status = _worst(entry.status for entry in family)
     if missing and status != "error":
         status = "removed"
-    culprit = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
+    failed = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
     return Download(
         gid=root,
         status=status,
@@ -99,8 +99,8 @@ def fold(root: str, family: Iterable[Entry]) -> Download:
         speed=sum(entry.download_speed for entry in payload),
         upload_speed=sum(entry.upload_speed for entry in payload),
         connections=sum(entry.connections for entry in payload),
-        error_code=culprit.error_code if culprit else 0,
-        error_message=culprit.error_message if culprit else "",
+        error_code=failed.error_code if failed else 0,
+        error_message=failed.error_message if failed else "",
         seeding=status == "active" and all(entry.seeder or entry.status == "complete" for entry in family),
     )
 
@@ -158,24 +158,24 @@ class _Status(msgspec.Struct, rename="camel"):
 
 async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
     """Return the details of `gid` or of the download that followed it; None if it is not running."""
-    status, servers, peers = await rpc.multicall(
+    answer, servers, peers = await rpc.multicall(
         [Call("aria2.tellStatus", (gid, DETAIL_KEYS)), Call("aria2.getServers", (gid,)), Call("aria2.getPeers", (gid,))]
     )
-    if isinstance(status, Refused):
+    if isinstance(answer, Refused):
         return None
-    known = msgspec.convert(status, _Status, strict=False)
-    if known.status != "active":
-        return await detail_of(rpc, known.followed_by[0], job) if known.followed_by else None
+    status = msgspec.convert(answer, _Status, strict=False)
+    if status.status != "active":
+        return await detail_of(rpc, status.followed_by[0], job) if status.followed_by else None
     padding = job.document.padding if job.document else frozenset()
     connected = _peers(peers)
-    offsets = itertools.accumulate((file.length for file in known.files), initial=0)
+    offsets = itertools.accumulate((file.length for file in status.files), initial=0)
     return Detail(
-        piece_length=known.piece_length,
-        piece_count=known.num_pieces,
-        pieces=known.bitfield,
+        piece_length=status.piece_length,
+        piece_count=status.num_pieces,
+        pieces=status.bitfield,
         files=tuple(
             _file(file, job.folder, offset, number)
-            for number, (file, offset) in enumerate(zip(known.files, offsets, strict=False), 1)
+            for number, (file, offset) in enumerate(zip(status.files, offsets, strict=False), 1)
             if number not in padding
         ),
         servers=tuple(
@@ -185,10 +185,10 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
             )[:MAX_SERVERS]
         ),
         peers=tuple(connected[:MAX_SERVERS]),
-        trackers=tuple(url for tier in known.bittorrent.announce_list for url in tier)[:MAX_SERVERS],
-        seeders=known.num_seeders,
-        upload_speed=known.upload_speed,
-        uploaded=known.upload_length,
+        trackers=tuple(url for tier in status.bittorrent.announce_list for url in tier)[:MAX_SERVERS],
+        seeders=status.num_seeders,
+        upload_speed=status.upload_speed,
+        uploaded=status.upload_length,
     )
 
 

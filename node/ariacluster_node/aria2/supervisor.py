@@ -19,14 +19,15 @@ downloads are unfinished (aria2 manual, "Exit status")."""
 
 
 class SupervisorTimings(msgspec.Struct, frozen=True, kw_only=True):
-    """Seconds: check interval, time until aria2c counts as hanging, first and longest restart delay, length of a stable run."""
+    """All in seconds. `hang_timeout`: for the answer to a health check. `first_delay`, `max_delay`: before a restart.
+    `stable_after`: uptime that resets this delay."""
 
-    check: float = 2.0
-    hang: float = 10.0
-    first: float = 0.5
-    longest: float = 30.0
-    steady: float = 60.0
-    idle: float = 15.0
+    check_interval: float = 2.0
+    hang_timeout: float = 10.0
+    first_delay: float = 0.5
+    max_delay: float = 30.0
+    stable_after: float = 60.0
+    idle_timeout: float = 15.0
     """Time without downloads after which aria2c is stopped, to free its memory."""
 
 
@@ -35,14 +36,14 @@ class Backoff:
 
     def __init__(self, timings: SupervisorTimings) -> None:
         self._timings = timings
-        self._next = timings.first
+        self._next = timings.first_delay
 
     def after(self, uptime: float) -> float:
         """Return the seconds to wait after a run of `uptime` seconds. A failed start has an uptime of 0."""
-        if uptime >= self._timings.steady:
-            self._next = self._timings.first
+        if uptime >= self._timings.stable_after:
+            self._next = self._timings.first_delay
         delay = self._next
-        self._next = min(self._timings.longest, delay * 2)
+        self._next = min(self._timings.max_delay, delay * 2)
         return delay
 
 
@@ -161,15 +162,17 @@ class Aria2Supervisor:
         closed = asyncio.create_task(aria2.rpc.closed.wait())
         try:
             while True:
-                await asyncio.wait({exited, closed}, timeout=self._timings.check, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(
+                    {exited, closed}, timeout=self._timings.check_interval, return_when=asyncio.FIRST_COMPLETED
+                )
                 if closed.done():  # the exit status comes a moment later
-                    await asyncio.wait({exited}, timeout=self._timings.check)
+                    await asyncio.wait({exited}, timeout=self._timings.check_interval)
                 if exited.done():
                     return "it ended"
                 if closed.done():
                     return "it closed the connection"
                 try:
-                    await aria2.rpc.call("aria2.getVersion", timeout=self._timings.hang)
+                    await aria2.rpc.call("aria2.getVersion", timeout=self._timings.hang_timeout)
                 except Refused as error:
                     return f"it rejected the health check: {error.message}"
                 except Unavailable as error:

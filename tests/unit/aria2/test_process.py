@@ -37,7 +37,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 A, B = "00000000000000aa", "00000000000000bb"
 BINARIES = {"installed": "/usr/bin:/usr/local/bin", "packaged": ""}
 PIECE = 1 << 18
-QUICK = SupervisorTimings(check=0.1, hang=1.0, first=0.05, idle=600)
+QUICK = SupervisorTimings(check_interval=0.1, hang_timeout=1.0, first_delay=0.05, idle_timeout=600)
 
 Make = Callable[..., Awaitable[Aria2Downloader]]
 
@@ -108,7 +108,7 @@ def alive(pid: int) -> bool:
 
 
 async def test_aria2c_only_runs_while_it_has_downloads(tmp_path: Path, origin: Origin, folder: Path) -> None:
-    async with running(tmp_path / "data", "", SupervisorTimings(idle=0)) as downloader:
+    async with running(tmp_path / "data", "", SupervisorTimings(idle_timeout=0)) as downloader:
         first = psutil.Process(downloader.pid)
         assert await downloader.poll() == {}
         await until(lambda: not first.is_running(), "the idle aria2c ends")
@@ -123,7 +123,7 @@ async def test_aria2c_only_runs_while_it_has_downloads(tmp_path: Path, origin: O
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 async def test_kill_does_not_count_as_crash(tmp_path: Path, origin: Origin, folder: Path, number: int) -> None:
-    async with running(tmp_path / "data", "", SupervisorTimings(check=30, first=30)) as downloader:
+    async with running(tmp_path / "data", "", SupervisorTimings(check_interval=30, first_delay=30)) as downloader:
         await add(downloader, Job(gid=A, urls=(origin.url("/bytes/100000000/a", rate=1_000),), folder=folder))
         psutil.Process(downloader.pid).send_signal(number)
         await until(lambda: downloader.exit_count, "aria2c has ended", timeout=30)

@@ -61,7 +61,7 @@ class Bench:
         self.aria2_processes: list[FakeAria2Process] = []
         self.failing = 0
         self.losses: list[bool] = []
-        time_left = SupervisorTimings(check=0.01, hang=0.01, first=0.001, longest=0.004)
+        time_left = SupervisorTimings(check_interval=0.01, hang_timeout=0.01, first_delay=0.001, max_delay=0.004)
         self.aria2_supervisor = Aria2Supervisor(self._begin, time_left, on_start=lambda aria2: None, on_exit=self._lost)
 
     async def _begin(self) -> Aria2Process:
