@@ -389,6 +389,7 @@ async def test_other_program_has_only_a_share_of_the_connections(
 ) -> None:
     monkeypatch.setattr(egress_tunnel, limit, 20)
     monkeypatch.setattr(egress_tunnel, "REQUEST_TIMEOUT_S", 600)
+    bench.downloader._egress._limiter = egress_tunnel.TunnelLimiter()
     async with (
         bench.downloader._egress.proxies_for({}, ("localhost:1",)) as proxies,
         contextlib.AsyncExitStack() as stack,

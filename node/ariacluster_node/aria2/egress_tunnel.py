@@ -4,8 +4,9 @@ import asyncio
 import re
 import socket
 import struct
-from collections import Counter
 from collections.abc import Callable, Coroutine
+
+from ariacluster.protocol.quotas import Quota, oldest_of_greediest
 
 REQUEST_TIMEOUT_S = 10.0
 
@@ -103,26 +104,24 @@ class TunnelLimiter:
 
     def __init__(self) -> None:
         self._gids: dict[Tunnel, str] = {}
-        self._counts: Counter[str] = Counter()
+        self._silent, self._of_downloads = Quota(MAX_SILENT), Quota(MAX_PER_DOWNLOAD)
 
     def add(self, tunnel: "Tunnel", gid: str = "") -> None:
         """Count a new tunnel, and again once its download is known."""
         self.discard(tunnel)
         self._gids[tunnel] = gid
-        self._counts[gid] += 1
-        if self._counts[gid] <= (MAX_PER_DOWNLOAD if gid else MAX_SILENT):
-            if len(self._gids) <= MAX_TUNNELS:
-                return
-            [(gid, _)] = self._counts.most_common(1)
-        oldest = next(other for other, known in self._gids.items() if known == gid)
+        if not (self._of_downloads if gid else self._silent).take(gid):
+            oldest = next(other for other, its_gid in self._gids.items() if its_gid == gid)
+        elif len(self._gids) > MAX_TUNNELS:
+            oldest = oldest_of_greediest(self._gids)
+        else:
+            return
         self.discard(oldest)
         oldest.abort()
 
     def discard(self, tunnel: "Tunnel") -> None:
         if (gid := self._gids.pop(tunnel, None)) is not None:
-            self._counts[gid] -= 1
-            if not self._counts[gid]:
-                del self._counts[gid]
+            (self._of_downloads if gid else self._silent).release(gid)
 
 
 class Tunnel(_End):
