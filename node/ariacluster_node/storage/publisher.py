@@ -1,10 +1,17 @@
-"""Publish finished downloads in batches: sync the data, write the receipts, then run the renames (`renames`). Blocking."""
+"""Publish finished downloads in batches: sync the data, write the receipts, then rename the files to free names. Blocking.
 
+The receipt lists all renames and is synced before the first one, so the remaining work is known after a power cut.
+aria2 never writes to the folder of receipts, so a download can't forge one. Published files belong to the user; this
+module never removes them.
+"""
+
+import errno
 import functools
+import itertools
 import os
 import secrets
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -12,16 +19,26 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.file_names import STAGING
-from ariacluster_node.storage import renames
-from ariacluster_node.storage.cross_device import Copy
+from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.file_names import STAGING, fit, numbered, split_path
+from ariacluster.domain.task import MAX_FILES, FileEntry, Result
+from ariacluster_node.storage.cross_device import Copy, is_same_tree
 from ariacluster_node.storage.download_folder import DownloadFolder, explained
 from ariacluster_node.storage.interface import PublishRequest, Receipt, StagingFolder
-from ariacluster_node.storage.partials import SUFFIX
+from ariacluster_node.storage.partial_downloads import SUFFIX
 from ariacluster_node.storage.published_files import FileList
-from ariacluster_node.storage.receipts import ReceiptBatches
-from ariacluster_node.storage.safe_paths import DATA, list_tree, real_folder, remove, sync_path, write_durably
+from ariacluster_node.storage.receipts import Move, Publication, ReceiptBatches
+from ariacluster_node.storage.safe_paths import (
+    DATA,
+    is_unchanged,
+    list_tree,
+    missing_folders,
+    parts_of,
+    real_folder,
+    remove,
+    sync_path,
+    write_durably,
+)
 
 log = structlog.get_logger()
 
@@ -37,6 +54,12 @@ Until the data is synced, it also has the boot id and is valid only until the ne
 _COPY = "copy"
 """File that records where the copy on another file system is."""
 
+_COPIED = "copied"
+"""Temporary name of an original that is being removed after its copy was published."""
+
+_NO_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EACCES}
+"""Errors of file systems without hard links (FAT, some network shares)."""
+
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 _RUN = secrets.token_hex(8)
@@ -49,7 +72,7 @@ class _BatchItem:
     """Progress of one task in a batch. `error`: why it has stopped."""
 
     data: Path
-    publication: renames.Publication
+    publication: Publication
 
     def __init__(self, request: PublishRequest) -> None:
         self.request = request
@@ -92,7 +115,7 @@ class Publisher:
             _step(batch, "storage.cannot_publish", self._move)
         into: dict[Path, list[_BatchItem]] = {}
         for item in batch:
-            for folder in renames.moved_into(self._root, item.publication) if item.error is None else ():
+            for folder in _destination_folders(self._root, item.publication) if item.error is None else ():
                 into.setdefault(folder, []).append(item)
         for folder, items in into.items():
             _together(items, "storage.cannot_write", functools.partial(sync_path, folder))
@@ -106,7 +129,7 @@ class Publisher:
 
     def sync(self, request: PublishRequest) -> None:
         data, publication = self._folder.data_of(request.task_id), self._receipts.get(request.task_id)
-        if data is None or (publication and not renames.pending(_source(data, publication), publication)):
+        if data is None or (publication and not _has_pending_moves(_source(data, publication), publication)):
             return
         with suppress(OSError):  # the disk may be full; it only matters if the node ends now
             self._note_whole(request, _boot())
@@ -123,14 +146,14 @@ class Publisher:
 
     def is_intact(self, task_id: str) -> bool:
         publication = self._receipts.get(task_id) if self._folder.data_of(task_id) else None
-        return publication is not None and renames.is_intact(self._root, publication)
+        return publication is not None and _are_files_intact(self._root, publication)
 
     def has_lost_data(self, task_id: str) -> bool:
         return task_id in self._lost
 
     def has_pending_renames(self, task_id: str, data: Path) -> bool:
         publication = self._receipts.get(task_id)
-        return publication is not None and renames.pending(_source(data, publication), publication)
+        return publication is not None and _has_pending_moves(_source(data, publication), publication)
 
     def forget(self, task_id: str) -> None:
         """Forget whether the task's data has reached the disk, because it changes."""
@@ -162,10 +185,10 @@ class Publisher:
             data = self._folder.data_of(task_id)
             publication = self._receipts.get(task_id) if data else None
             data = _source(data, publication) if data and publication else None
-            if data and publication and renames.pending(data, publication):
+            if data and publication and _has_pending_moves(data, publication):
                 with self._names:
                     publication = self._make_moves(task_id, data, publication, again=True, copies=False)
-                for folder in renames.moved_into(self._root, publication):
+                for folder in _destination_folders(self._root, publication):
                     sync_path(folder)
                 log.info("publication finished", task=task_id)
         except Exception as error:  # one folder must not stop the scan of all
@@ -215,7 +238,7 @@ class Publisher:
         if task_id in self._lost:
             raise Unavailable("storage.sync_failed", id=task_id)
         try:
-            renames.sync_data(entries)
+            _sync_files(entries)
         except OSError:
             self._lost.add(task_id)
             remove(self._folder.of_task(task_id) / _WHOLE)
@@ -242,7 +265,7 @@ class Publisher:
         self._synced.discard(item.id)
         if item.request.seeding and self._receipts.get(item.id) is None:
             item.data = data.with_name(_LINKS)
-            renames.link_all(data, item.entries, item.data)
+            _link_all(data, item.entries, item.data)
             item.entries = list(list_tree(item.data))
 
     def _prepare(self, item: _BatchItem, reserved: set[str]) -> None:
@@ -251,11 +274,11 @@ class Publisher:
         item.again = publication is not None
         item.is_new = publication is None or publication.attempt != item.request.attempt
         if publication is not None and item.is_new:  # an earlier attempt could not finish it
-            if not publication.content or not renames.pending(_source(item.data, publication), publication):
+            if not publication.content or not _has_pending_moves(_source(item.data, publication), publication):
                 raise Unavailable("storage.other_attempt", id=item.id)
-            begun = renames.has_started(_source(item.data, publication), publication)
+            begun = _has_moved_any(_source(item.data, publication), publication)
             publication = msgspec.structs.replace(publication, attempt=item.request.attempt) if begun else None
-        item.publication = publication or renames.prepare(self._root, item.data, item.entries, item.request, reserved)
+        item.publication = publication or _plan_publication(self._root, item.data, item.entries, item.request, reserved)
 
     def _move(self, item: _BatchItem) -> None:
         item.publication = self._make_moves(
@@ -263,18 +286,18 @@ class Publisher:
         )
 
     def _make_moves(
-        self, task_id: str, data: Path, publication: renames.Publication, *, again: bool, copies: bool = True
-    ) -> renames.Publication:
+        self, task_id: str, data: Path, publication: Publication, *, again: bool, copies: bool = True
+    ) -> Publication:
         def carry(source: Path) -> Path:
             return self._copy(task_id).carry(source, publication.dir, copies=copies)
 
-        def save(corrected: renames.Publication) -> None:
+        def save(corrected: Publication) -> None:
             self._receipts.correct(task_id, corrected)
             self._list_files({task_id: corrected})
 
-        return renames.make_moves(self._root, data, publication, save, carry, again=again)
+        return _run_moves(self._root, data, publication, save, carry, again=again)
 
-    def _list_files(self, published: Mapping[str, renames.Publication]) -> None:
+    def _list_files(self, published: Mapping[str, Publication]) -> None:
         if self._published is not None:
             self._published.record({task_id: publication.files for task_id, publication in published.items()})
 
@@ -297,7 +320,7 @@ def _together(items: Sequence[_BatchItem], error_code: str, do: Callable[[], obj
             item.error = item.error or error
 
 
-def _source(data: Path, publication: renames.Publication) -> Path:
+def _source(data: Path, publication: Publication) -> Path:
     """Return the folder from which the files are published."""
     return data.with_name(_LINKS if publication.linked else DATA)
 
@@ -312,3 +335,292 @@ def _boot() -> str:
         return _BOOT.read_text().strip() or _RUN
     except OSError:
         return _RUN
+
+
+# -- the renames -------------------------------------------------------------------------------------------------------
+
+
+def _plan_publication(
+    root: Path, data: Path, found: list[os.DirEntry[str]], work: PublishRequest, promised: set[str]
+) -> Publication:
+    """Plan the renames and the folders to create. `found`: the entries of `data`. `promised`: reserved paths, which
+    this extends.
+
+    Renames files that are not UTF-8 and removes control files in subfolders. Control files and aria2's `[METADATA]`
+    files are not published. Neither is a file with a control file if others have none: it is left from an attempt with
+    another name. If all have one, that is due to `force-save` or `select-file`.
+    """
+    if _rename_non_utf8(found) + _drop_inner_control_files(data, found):
+        found = list(list_tree(data))
+    at_top = len(os.path.join(data, ""))
+    top = {entry.name for entry in found if "/" not in entry.path[at_top:]}
+    names = [name for name in sorted(top) if not name.endswith(SUFFIX) and not name.startswith("[METADATA]")]
+    names = [name for name in names if name + SUFFIX not in top] or names
+    stats = _stats(data, names, found)
+    if not any(stats.values()):
+        raise Unavailable("storage.no_file")
+    missing = missing_folders(root, work.dir)
+    folder = os.path.join(root, work.dir)
+    renamed = work.name if work.name and len(names) == 1 and (data / names[0]).is_file() else ""
+    moves = tuple(Move(name, _free_name(folder, renamed or name, promised)) for name in names)
+    promised.update(os.path.join(folder, move.target) for move in moves)
+    at = "/".join(parts_of(work.dir))
+    files = [
+        (_entry("/".join(filter(None, (at, move.target, below))), known.st_size), known.st_mtime_ns)
+        for move in moves
+        for below, known in stats[move.source]
+    ]
+    entries = [entry for entry, _ in files]
+    times = tuple(time for _, time in files)
+    result = Result(
+        total_bytes=sum(entry.length for entry in entries), file_count=len(entries), files=tuple(entries[:MAX_FILES])
+    )
+    return Publication(
+        attempt=work.attempt,
+        dir=work.dir,
+        made=tuple(missing),
+        moves=moves,
+        result=result,
+        times=times,
+        content=work.content,
+        linked=work.seeding,
+        unlisted=tuple(entries[MAX_FILES:]),
+    )
+
+
+def _sync_files(found: list[os.DirEntry[str]]) -> None:
+    """Sync all files of a finished download, so that it survives a power cut."""
+    for entry in found:
+        if not entry.name.endswith(SUFFIX):
+            sync_path(entry)
+
+
+def _run_moves(
+    root: Path,
+    data: Path,
+    publication: Publication,
+    save: Callable[[Publication], None],
+    carry: Callable[[Path], Path],
+    *,
+    again: bool,
+) -> Publication:
+    """Run the remaining renames and return the final publication. Safe to repeat (`again`).
+
+    If a name was taken in the meantime, a free one is saved in the receipt first (`save`). `carry` copies a file or
+    folder to the destination's file system and returns the copy.
+    """
+    destination = root / publication.dir
+    missing_folders(root, publication.dir)  # a symlink may have appeared
+    if publication.dir and not destination.is_dir():
+        destination.mkdir(parents=True, exist_ok=True)
+    for index, move in enumerate(publication.moves):
+        reserved = again
+        while not _move_or_copy(data / move.source, destination / move.target, carry, reserved=reserved):
+            reserved = False
+            is_renamed = not move.target.startswith(os.path.splitext(move.source)[0])
+            move = Move(move.source, _free_name(os.fspath(destination), move.target if is_renamed else move.source))
+            publication = _renamed(publication, index, move)
+            save(publication)
+    return publication
+
+
+def _destination_folders(root: Path, publication: Publication) -> list[Path]:
+    """Return the destination folders, which must be synced. The source need not be: a leftover there is the same file."""
+    return list(dict.fromkeys((root, *(root / path for path in publication.made), root / publication.dir)))
+
+
+def _has_pending_moves(data: Path, publication: Publication) -> bool:
+    """Return whether any rename is left."""
+    return any(os.path.lexists(data / move.source) for move in publication.moves)
+
+
+def _link_all(data: Path, found: list[os.DirEntry[str]], twin: Path) -> None:
+    """Hard-link all files except aria2's own. Raises `OSError` if the file system has no hard links."""
+    remove(twin)
+    twin.mkdir()
+    for entry in found:
+        path = twin / os.path.relpath(entry.path, data)
+        if entry.is_dir(follow_symlinks=False):
+            path.mkdir()
+        elif not (entry.name.endswith(SUFFIX) and path.parent == twin):
+            os.link(entry.path, path, follow_symlinks=False)
+
+
+def _has_moved_any(data: Path, publication: Publication) -> bool:
+    """Return whether any rename was done."""
+    return not all(os.path.lexists(data / move.source) for move in publication.moves)
+
+
+def _are_files_intact(root: Path, publication: Publication) -> bool:
+    """Return whether all published files still exist with the same size and modification time."""
+    files = publication.result.files
+    for file, time in itertools.zip_longest(files, publication.times[: len(files)]):
+        try:
+            found = (root / file.path).lstat()
+        except OSError:
+            return False
+        if not is_unchanged(found, file.length, found.st_mtime_ns if time is None else time):
+            return False
+    return True
+
+
+def _entry(path: str, length: int) -> FileEntry:
+    """Raises `Unavailable` if the file could not be read or deleted under this path."""
+    try:
+        split_path(path)
+    except InvalidInput as error:
+        raise Unavailable(error.message) from None
+    return FileEntry(path=path, length=length)
+
+
+def _free_name(folder: str, name: str, promised: Collection[str] = ()) -> str:
+    candidates: Iterator[str] = itertools.chain((name,), (numbered(name, n) for n in itertools.count(1)))
+    return next(
+        candidate
+        for candidate in candidates
+        if candidate != STAGING  # in any folder: a copy gets the path without the task's `dir`
+        and (path := os.path.join(folder, candidate)) not in promised
+        and not os.path.lexists(path)
+    )
+
+
+def _renamed(publication: Publication, index: int, move: Move) -> Publication:
+    at = "/".join(parts_of(publication.dir))
+    old, new = ("/".join(filter(None, (at, m.target))) for m in (publication.moves[index], move))
+
+    def rename(files: tuple[FileEntry, ...]) -> tuple[FileEntry, ...]:
+        return tuple(
+            _entry(new + f.path[len(old) :], f.length) if f.path == old or f.path.startswith(f"{old}/") else f
+            for f in files
+        )
+
+    moves = (*publication.moves[:index], move, *publication.moves[index + 1 :])
+    result = msgspec.structs.replace(publication.result, files=rename(publication.result.files))
+    return msgspec.structs.replace(publication, moves=moves, result=result, unlisted=rename(publication.unlisted))
+
+
+def _move_or_copy(source: Path, target: Path, carry: Callable[[Path], Path], *, reserved: bool) -> bool:
+    """Move a file or folder, also across file systems."""
+    # The copy was published before a crash.
+    published = reserved and os.path.lexists(source) and not _same(source, target) and is_same_tree(source, target)
+    if not published:
+        try:
+            return _move(source, target, reserved=reserved)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+        if not _move(carry(source), target, reserved=reserved):
+            return False
+    # Rename first: after a crash, a half-removed folder would not be recognized as published.
+    aside = source.parent.with_name(_COPIED)
+    remove(aside)
+    os.rename(source, aside)
+    remove(aside)
+    return True
+
+
+def _move(source: Path, target: Path, *, reserved: bool) -> bool:
+    """Move `source` to `target`, unless that was done already. Return False if the name is taken.
+
+    Other nodes may publish into the same folder, so the name is claimed atomically: with a hard link, or with an empty
+    placeholder that is then replaced. `reserved`: an existing placeholder may be from an earlier try.
+    """
+    folder = source.is_dir()
+    try:
+        if not folder:
+            os.link(source, target, follow_symlinks=False)
+            source.unlink()
+            return True
+    except OSError as error:
+        if not os.path.lexists(source):
+            return True
+        if error.errno not in _NO_LINKS | {errno.EEXIST}:
+            raise
+    if _same(source, target):  # linked before a crash
+        source.unlink()
+        return True
+    if os.path.lexists(target) and not (reserved and _vacant(source, target)):
+        return False
+    if folder:
+        try:
+            target.mkdir()
+        except FileExistsError:
+            if not reserved:
+                return False
+        try:
+            os.rename(source, target)  # onto an empty folder only: POSIX refuses any other
+        except OSError as error:
+            if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOTDIR):
+                return False
+            with suppress(OSError):
+                target.rmdir()  # our placeholder
+            raise
+        return True
+    if not (reserved and os.path.lexists(target)):
+        try:
+            os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC))
+        except FileExistsError:
+            return False
+    try:
+        os.replace(source, target)
+    except OSError:
+        if _vacant(source, target):  # our placeholder
+            target.unlink()
+        raise
+    return True
+
+
+def _vacant(source: Path, target: Path) -> bool:
+    if target.is_symlink() or source.is_dir() != target.is_dir():
+        return False
+    if target.is_dir():
+        return not any(target.iterdir())
+    return target.is_file() and target.stat().st_size == 0
+
+
+def _same(source: Path, target: Path) -> bool:
+    try:
+        return os.path.samestat(source.lstat(), target.lstat())
+    except FileNotFoundError:
+        return False
+
+
+def _stats(data: Path, names: list[str], found: list[os.DirEntry[str]]) -> dict[str, list[tuple[str, os.stat_result]]]:
+    """Return the files of each entry, with paths relative to it; the path is empty for the entry itself."""
+    stats: dict[str, list[tuple[str, os.stat_result]]] = {name: [] for name in names}
+    begin = len(os.path.join(data, ""))
+    for entry in found:
+        name, _, below = entry.path[begin:].partition("/")
+        if name in stats and not entry.is_dir(follow_symlinks=False):
+            stats[name].append((below, entry.stat(follow_symlinks=False)))
+    return stats
+
+
+def _drop_inner_control_files(data: Path, found: list[os.DirEntry[str]]) -> int:
+    """Remove control files in subfolders, which Metalinks leave. Return their number."""
+    dropped = 0
+    for path in (Path(entry) for entry in found if entry.name.endswith(SUFFIX)):
+        if path.suffix == SUFFIX and path.parent != data and path.with_suffix("").is_file() and _is_control_file(path):
+            path.unlink()
+            dropped += 1
+    return dropped
+
+
+def _is_control_file(path: Path) -> bool:
+    """Return whether the file begins like a control file: a torrent may have any file with such a name."""
+    with path.open("rb") as file:
+        return file.read(5) == b"\0\1\0\0\0"  # version 1, no unknown extensions
+
+
+def _rename_non_utf8(found: list[os.DirEntry[str]]) -> int:
+    """Rename files whose names are not UTF-8, because the API can't represent them. Return their number."""
+    renamed = 0
+    for entry in reversed(found):  # children before their folders
+        try:
+            entry.name.encode()
+        except UnicodeEncodeError:
+            folder = os.path.dirname(entry.path)
+            name = fit(os.fsencode(entry.name).decode(errors="replace"))
+            os.rename(entry.path, os.path.join(folder, _free_name(folder, name)))
+            renamed += 1
+    return renamed

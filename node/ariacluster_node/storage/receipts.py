@@ -14,12 +14,65 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from ariacluster_node.storage.renames import Publication, checked
-from ariacluster_node.storage.safe_paths import stat_folder, sync_path, write_durably
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.task import FileEntry, Result
+from ariacluster_node.storage.interface import PublishedFile, Receipt
+from ariacluster_node.storage.safe_paths import parts_of, stat_folder, sync_path, write_durably
 
 log = structlog.get_logger()
 
 _PREFIX, _SUFFIX = "round-", ".json"
+
+
+class Move(msgspec.Struct, frozen=True):
+    """One rename: a name in the task's data folder, and its name in the destination."""
+
+    source: str
+    target: str
+
+
+class Publication(msgspec.Struct, frozen=True, kw_only=True):
+    """Content of a receipt.
+
+    `made`: folders created for `dir`, relative to the root. `times`: modification times (ns). `content`: see
+    `StagingFolder.whole`. `linked`: the files come from hard links, because aria2 seeds the originals. `unlisted`: files that don't fit into
+    `result`.
+    """
+
+    v: int = 1
+    attempt: int
+    dir: str
+    made: tuple[str, ...]
+    moves: tuple[Move, ...]
+    result: Result
+    times: tuple[int, ...] = ()
+    content: int = 0
+    linked: bool = False
+    unlisted: tuple[FileEntry, ...] = ()
+
+    @property
+    def receipt(self) -> Receipt:
+        return Receipt(attempt=self.attempt, result=self.result)
+
+    @property
+    def files(self) -> list[PublishedFile]:
+        """All files with their times."""
+        entries = self.result.files + self.unlisted
+        times = zip(entries, self.times, strict=True)
+        return [PublishedFile(file.path, file.length, time, "/".join(parts_of(self.dir))) for file, time in times]
+
+
+def _checked(found: Publication) -> Publication:
+    """Raise `ValueError` if the receipt is invalid or has unsafe paths."""
+    names = [*(m.source for m in found.moves), *(m.target for m in found.moves)]
+    if found.v != 1 or any(name in ("", ".", "..") or "/" in name or "\0" in name for name in names):
+        raise ValueError("not a receipt of this version")
+    try:
+        for path in (found.dir, *found.made):
+            parts_of(path)
+    except Unavailable as error:
+        raise ValueError(error.detail) from None
+    return found
 
 
 class ReceiptBatch(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,7 +212,7 @@ class ReceiptBatches:
             found = msgspec.json.decode(path.read_bytes(), type=ReceiptBatch)
             if found.v != 1:
                 raise ValueError("not of this version")
-            receipts = {task_id: checked(receipt) for task_id, receipt in found.receipts.items()}
+            receipts = {task_id: _checked(receipt) for task_id, receipt in found.receipts.items()}
         except (OSError, ValueError) as error:
             log.warning("receipts unreadable", file=name, error=str(error))
             return {}

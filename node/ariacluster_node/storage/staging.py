@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.storage import partials, renames
+from ariacluster_node.storage import partial_downloads
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, explained
 from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
-from ariacluster_node.storage.partials import PartialWriter
+from ariacluster_node.storage.partial_downloads import PartialWriter
 from ariacluster_node.storage.published_files import FileList, delete_published
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.receipts import ReceiptBatches
@@ -84,21 +84,21 @@ class LocalDownloadStorage:
         return await _in_thread("storage.cannot_read", lambda: self._partial(task_id))
 
     async def completed_bytes(self, task_id: str) -> int:
-        return await _in_thread("storage.cannot_read", lambda: partials.completed_bytes(self._there(task_id)))
+        return await _in_thread("storage.cannot_read", lambda: partial_downloads.completed_bytes(self._there(task_id)))
 
     async def current_file_name(self, task_id: str) -> str | None:
-        return await _in_thread("storage.cannot_read", lambda: partials.single(self._folder.data_of(task_id)))
+        return await _in_thread("storage.cannot_read", lambda: partial_downloads.single(self._folder.data_of(task_id)))
 
     async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
         return await _in_thread(
-            "storage.cannot_read", lambda: partials.read(self._there(task_id), file, offset, length)
+            "storage.cannot_read", lambda: partial_downloads.read(self._there(task_id), file, offset, length)
         )
 
     async def read_heads(self, task_ids: Sequence[str]) -> dict[str, bytes]:
         return await asyncio.to_thread(lambda: {task_id: self._head(task_id) for task_id in task_ids})
 
     async def begin_receiving(self, task_id: str, partial: Partial) -> None:
-        await asyncio.to_thread(partials.check, partial)
+        await asyncio.to_thread(partial_downloads.check, partial)
         [error] = await self._each(
             [task_id], [task_id], "storage.cannot_prepare", lambda _: self._receive(task_id, partial)
         )
@@ -217,7 +217,7 @@ class LocalDownloadStorage:
         self._receipts.strike(task_id)
         self._publisher.forget(task_id)
         self._publisher.remove_leftovers(task_id)
-        remove(folder / partials.INCOMING)  # left by an unfinished transfer
+        remove(folder / partial_downloads.INCOMING)  # left by an unfinished transfer
         data = folder / DATA
         self._folder.make_staging()
         for path in (folder, data):  # not the parents: their disk may have been unmounted
@@ -238,7 +238,7 @@ class LocalDownloadStorage:
 
     def _partial(self, task_id: str) -> Partial | None:
         data = self._folder.data_of(task_id)
-        return partials.offered(data) if data else None
+        return partial_downloads.offered(data) if data else None
 
     def _head(self, task_id: str) -> bytes:
         """Return the first bytes of a single file. Empty if there are several, or if it is unreadable."""
@@ -298,7 +298,7 @@ class LocalDownloadStorage:
             folder.unlink()
             return
         data = folder / DATA
-        if not renames.remove_if_empty(folder, data):
+        if not _remove_if_empty(folder, data):
             if data.is_dir() and not data.is_symlink() and self._publisher.has_pending_renames(task_id, data):
                 # A receipt is invalid without the data folder, so leftovers of a crash after this are not published.
                 remove(folder / _DISCARDED)
@@ -308,6 +308,16 @@ class LocalDownloadStorage:
             remove(folder)
 
 
+def _remove_if_empty(folder: Path, data: Path) -> bool:
+    """Remove a task's folder after publishing. Return False if it is not empty."""
+    try:
+        os.rmdir(data)
+        os.rmdir(folder)
+    except OSError:
+        return False
+    return True
+
+
 def _drop_what_cannot_resume(data: Path) -> None:
     """Remove files without a valid control file.
 
@@ -315,7 +325,7 @@ def _drop_what_cannot_resume(data: Path) -> None:
     truncated.
     """
     found = list(list_tree(data))
-    offered = partials.offered(data) if found else None
+    offered = partial_downloads.offered(data) if found else None
     kept = {data / file.path for file in offered.files} if offered else set()
     for entry in reversed(found):  # children before their folders
         path = Path(entry.path)

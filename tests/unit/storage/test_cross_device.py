@@ -127,7 +127,7 @@ async def test_copy_needs_free_space(root: Path, monkeypatch: pytest.MonkeyPatch
     write(data, {"film.mkv": b"1"})
     with (data / "film.mkv").open("r+b") as file:
         file.truncate(1 << 50 if os.statvfs(data).f_frsize > 4096 else 1 << 43)
-    monkeypatch.setattr("ariacluster_node.storage.renames.sync_data", lambda _: None)
+    monkeypatch.setattr("ariacluster_node.storage.publisher._sync_files", lambda _: None)
     with pytest.raises(Unavailable, match="has no room"):
         await folders.sync(WORK)
     assert (await folders.list_staging())[A].whole == 7

@@ -14,7 +14,7 @@ import pytest
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
 from ariacluster.messages import to_text
-from ariacluster_node.storage import renames as publication
+from ariacluster_node.storage import publisher
 from ariacluster_node.storage.interface import PublishRequest
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
@@ -194,7 +194,7 @@ async def test_name_taken_during_a_power_cut_is_not_overwritten(
 ) -> None:
     write(await folders.open(A, discard_existing=True), FILES)
     with monkeypatch.context() as patch:
-        patch.setattr(publication, "make_moves", lambda *_, **__: (_ for _ in ()).throw(PowerLoss))
+        patch.setattr(publisher, "_run_moves", lambda *_, **__: (_ for _ in ()).throw(PowerLoss))
         with pytest.raises(PowerLoss):
             await publish(folders, A, 1, "")
     write(root, {"film.mkv": b"theirs", "album/1": b"theirs"})

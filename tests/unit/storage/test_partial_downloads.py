@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster_node.storage import partials
+from ariacluster_node.storage import partial_downloads
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
@@ -52,24 +52,24 @@ async def fill(folders: LocalDownloadStorage, partial: Partial, control: bytes =
 
 
 def test_control_file_gives_length_and_downloaded_ranges() -> None:
-    assert partials.needed(control_file(4 * MIB)) == (4 * MIB, 0)
-    assert partials.needed(CONTROL) == (4 * MIB, MIB + 3 * 16384)
-    assert partials.needed(control_file(4 * MIB + 1, have=(0, 4))) == (4 * MIB + 1, 4 * MIB + 1)
-    assert partials.needed(control_file(20_000, have=(), under_way={0: 2})) == (20_000, 20_000)
+    assert partial_downloads.needed(control_file(4 * MIB)) == (4 * MIB, 0)
+    assert partial_downloads.needed(CONTROL) == (4 * MIB, MIB + 3 * 16384)
+    assert partial_downloads.needed(control_file(4 * MIB + 1, have=(0, 4))) == (4 * MIB + 1, 4 * MIB + 1)
+    assert partial_downloads.needed(control_file(20_000, have=(), under_way={0: 2})) == (20_000, 20_000)
 
 
 @given(st.integers(0, len(CONTROL) - 1))
 def test_truncated_control_file_is_refused(length: int) -> None:
     with pytest.raises(Unavailable, match="starts over"):
-        partials.needed(CONTROL[:length])
+        partial_downloads.needed(CONTROL[:length])
 
 
 @given(st.binary(max_size=200))
 def test_garbage_is_refused_with_a_message(data: bytes) -> None:
     with pytest.raises(Unavailable, match="not usable"):
-        partials.needed(b"\xff" + data)
+        partial_downloads.needed(b"\xff" + data)
     with suppress(Unavailable):  # no other exception is allowed
-        partials.needed(b"\0\1\0\0\0\0\0\0\0\0" + data)
+        partial_downloads.needed(b"\0\1\0\0\0\0\0\0\0\0" + data)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_garbage_is_refused_with_a_message(data: bytes) -> None:
 )
 def test_inconsistent_control_file_is_refused(bad: bytes, why: str) -> None:
     with pytest.raises(Unavailable, match=why):
-        partials.needed(bad)
+        partial_downloads.needed(bad)
 
 
 # --- sending -----------------------------------------------------------------------------------------------------
@@ -127,10 +127,10 @@ async def test_whole_file_is_sent_without_sparse_file_support(
 
 def test_many_small_holes_are_sent_as_data() -> None:
     pieces = [(n * 200_000, 100_000) for n in range(5000)]
-    merged = partials._merged(pieces)
-    assert len(merged) <= partials.MAX_SEGMENTS
+    merged = partial_downloads._merged(pieces)
+    assert len(merged) <= partial_downloads.MAX_SEGMENTS
     assert merged[0][0] == 0 and sum(merged[-1]) == sum(pieces[-1])
-    assert partials._merged([(0, 10), (4096, 10), (MIB, 5)]) == ((0, 4106), (MIB, 5))
+    assert partial_downloads._merged([(0, 10), (4096, 10), (MIB, 5)]) == ((0, 4106), (MIB, 5))
 
 
 @pytest.mark.parametrize(
@@ -179,10 +179,10 @@ async def test_symlinks_out_of_the_folder_are_not_followed(folders: LocalDownloa
 
 async def test_read_is_limited_in_size_and_to_the_listed_file(folders: LocalDownloadStorage) -> None:
     data = await folders.open(A, discard_existing=True)
-    (data / "x").write_bytes(b"1" * (partials.MAX_READ + 1))
-    file = PartialFile("x", partials.MAX_READ + 1, ((0, partials.MAX_READ + 1),))
+    (data / "x").write_bytes(b"1" * (partial_downloads.MAX_READ + 1))
+    file = PartialFile("x", partial_downloads.MAX_READ + 1, ((0, partial_downloads.MAX_READ + 1),))
     with pytest.raises(Unavailable, match="at most"):
-        await folders.read(A, file, 0, partials.MAX_READ + 1)
+        await folders.read(A, file, 0, partial_downloads.MAX_READ + 1)
     (data / "x").write_bytes(b"1" * 10)
     with pytest.raises(Unavailable, match="changed"):
         await folders.read(A, file, 0, 1)
@@ -308,13 +308,13 @@ def test_received_ranges_are_tracked_exactly(parts: list[list[int]]) -> None:
     came: set[int] = set()
     for start, end in parts:
         if start < end:
-            partials._note(spans, start, end)
+            partial_downloads._note(spans, start, end)
             came |= set(range(start, end))
     assert {n for start, end in spans for n in range(start, end)} == came
     assert all(before[1] < after[0] for before, after in pairwise(spans))
     for start in range(0, 60, 7):
         for end in range(start + 1, 61, 5):
-            assert partials._covers(spans, start, end) == (set(range(start, end)) <= came)
+            assert partial_downloads._covers(spans, start, end) == (set(range(start, end)) <= came)
 
 
 async def test_late_write_does_not_reach_the_next_download(
@@ -362,7 +362,7 @@ GOOD = PartialFile("x.aria2", 10, ((0, 10),))
         (PartialFile("d/" * 100 + "x", 10, ()), PartialFile("d.aria2", 10, ())),
         (PartialFile(".ariacluster/x", 10, ()), PartialFile(".ariacluster/x.aria2", 10, ())),
         (PartialFile("\udcff", 10, ()), PartialFile("\udcff.aria2", 10, ())),
-        (*(PartialFile(f"x/{n}", 0, ()) for n in range(partials.MAX_FILES)), GOOD),
+        (*(PartialFile(f"x/{n}", 0, ()) for n in range(partial_downloads.MAX_FILES)), GOOD),
     ],
 )
 async def test_implausible_file_list_is_refused(folders: LocalDownloadStorage, files: tuple[PartialFile, ...]) -> None:
