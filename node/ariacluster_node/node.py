@@ -122,7 +122,7 @@ class Node:
         if settings.witness:
             return
         # A node whose disk is not mounted starts anyway: it reports the problem and works once the disk is back.
-        if (problem := await self._storage.problem()) and not await self._storage.is_away():
+        if (problem := await self._storage.problem()) and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
             raise StartFailed(f"{problem} {advice}", field="dir")
         self._folder_markers = await self._storage.markers()

@@ -7,5 +7,5 @@ Invariants:
   they continue from their control files.
 - aria2c connects only through `egress_proxy.py`, which refuses the services of this machine. aria2 would send a task's
   password to the target of a redirect, so the proxy blocks that, and the download restarts there without it.
-- After repeated crashes, the downloads run one at a time until the one that causes them is found (`crashes.py`).
+- After repeated crashes, the downloads run one at a time until the one that causes them is found (`crash_isolation.py`).
 """

@@ -17,7 +17,7 @@ from ariacluster_node.state.delivery_rules import ALL, targets
 from ariacluster_node.state.locations import holders_of, size_of, sources_of
 
 MIN_FOLLOWED_BYTES = 8_000_000
-"""Larger files are copied while they still download. Smaller ones would only keep a slot busy."""
+"""Larger files are copied while they still download. The copy of a smaller one would mostly wait, and block a slot."""
 
 
 class Plan(NamedTuple):
@@ -66,42 +66,42 @@ def plan(table: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
     if not sources:
         return Plan([], [Remove(copy.id) for copy in copies])
     named = targets(ALL if task.spec.copies == ALL else task.spec.deliver_to, table.members.values())
-    number = max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
+    count = max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
     live = _one_per_folder(member for member in sources if not member.lost_since)
 
     cleanup: list[Remove | DropLocation] = []
-    taken, expected = list(sources), list(live)
+    occupied, expected = list(sources), list(live)
     for copy in copies:
         target = table.members.get(copy.spec.node or "")
         automatic = copy.spec.copy_of is not None and copy.spec.copy_of.automatic
-        if target is None or _is_among(target, sources) or (automatic and target not in named and len(live) >= number):
+        if target is None or _is_among(target, sources) or (automatic and target not in named and len(live) >= count):
             cleanup.append(Remove(copy.id))
             continue
-        taken.append(target)
+        occupied.append(target)
         if copy.state not in INACTIVE and not target.lost_since:
             expected.append(target)
 
     def without_files(members: Iterable[Member]) -> list[Member]:
         by_space = sorted(members, key=lambda member: (-free.get(member.id, -1), member.id))
-        return _one_per_folder(member for member in by_space if not _is_among(member, taken))
+        return _one_per_folder(member for member in by_space if not _is_among(member, occupied))
 
     copy_to = without_files(named)
-    taken += copy_to
-    missing = number - len(expected) - sum(not member.lost_since for member in copy_to)
+    occupied += copy_to
+    missing = count - len(expected) - sum(not member.lost_since for member in copy_to)
     if live and missing > 0:
-        spare = (member for member in table.members.values() if free.get(member.id, -1) >= size_of(task))
-        copy_to += without_files(spare)[:missing]
-    return Plan(copy_to, cleanup + _leave_first_node(table, task, named, number, free))
+        with_room = (member for member in table.members.values() if free.get(member.id, -1) >= size_of(task))
+        copy_to += without_files(with_room)[:missing]
+    return Plan(copy_to, cleanup + _leave_first_node(table, task, named, count, free))
 
 
 def _leave_first_node(
-    table: ClusterState, task: Task, named: Collection[Member], number: int, online: Collection[str]
+    table: ClusterState, task: Task, named: Collection[Member], count: int, online: Collection[str]
 ) -> list[DropLocation]:
-    """Delete the files on the node that downloaded them, once all `named` nodes and at least `number` others have them."""
+    """Delete the files on the node that downloaded them, once all `named` nodes and at least `count` others have them."""
     holders = holders_of(task, table.members).values()
     first = [member for member, location in holders if location.key == task.id]
     others = _one_per_folder(member for member, _ in holders if member.id in online and not _is_among(member, first))
-    if first and named and len(others) >= number and all(_is_among(member, others) for member in named):
+    if first and named and len(others) >= count and all(_is_among(member, others) for member in named):
         return [DropLocation(task.id, task.id, delete=True)]
     return []
 

@@ -1,6 +1,7 @@
-"""Keep finished files where `deliver_to` and `copies` say.
+"""The loops that keep finished files where `deliver_to` and `copies` say: add tasks that copy them, and notice lost copies.
 
-`domain.copy_placement` decides, and `copy_transfers` carries the bytes."""
+`copy_placement` decides, and `copy_transfers` sends the bytes.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -25,7 +26,7 @@ from ariacluster_node.system.concurrency import WakeEvent
 log = structlog.get_logger()
 
 INTERVAL_S = 2.0
-"""Maximum seconds between two rounds. A node that takes tasks again causes no event."""
+"""Maximum seconds between two rounds. Polling is needed, because no event tells that a node takes tasks again."""
 
 FULL_CHECK_S = 60.0
 """Maximum seconds between two checks of all tasks. A disk may have room again."""
@@ -106,8 +107,8 @@ class CopyScheduler:
             with self._errors.guard(task.id, "confirm"), suppress(AriaClusterError):
                 listing = await self._peers.fetch_files(member.api_address, task.id)
                 if listing.online:
-                    is_whole = listing.files and all(file.available == file.length for file in listing.files)
-                    return command if is_whole else DropLocation(task.id, location.key)
+                    is_complete = listing.files and all(file.available == file.length for file in listing.files)
+                    return command if is_complete else DropLocation(task.id, location.key)
         self._due.add(task.id)
         return None
 
@@ -138,14 +139,14 @@ class CopyAudit:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        left: list[str] = []
+        unchecked: list[str] = []
         while True:
             await asyncio.sleep(AUDIT_INTERVAL_S)
-            left = left or list(self._replica.table.deliveries)
+            unchecked = unchecked or list(self._replica.table.deliveries)
             try:
-                for _ in range(min(len(left), TASKS_PER_STEP)):
-                    with self._errors.guard(left[-1], "audit"), suppress(AriaClusterError):
-                        await self._check(left.pop())
+                for _ in range(min(len(unchecked), TASKS_PER_STEP)):
+                    with self._errors.guard(unchecked[-1], "audit"), suppress(AriaClusterError):
+                        await self._check(unchecked.pop())
                 await self._errors.report()
             except AriaClusterError as error:
                 log.info("copies not checked", reason=error.detail)

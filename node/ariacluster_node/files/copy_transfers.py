@@ -30,7 +30,6 @@ from ariacluster_node.system.concurrency import run_both
 
 log = structlog.get_logger()
 
-
 T = TypeVar("T")
 
 BLOCK_BYTES = 1024 * 1024
@@ -44,6 +43,9 @@ MAX_MISMATCHES = 3
 
 RETRY_DELAY_S = 0.2
 MAX_RETRY_DELAY_S = 2.0
+
+SPEED_WINDOW_S = 0.9
+"""Shortest time over which a speed is measured. The worker polls once per second, and after each event."""
 
 
 class Throttle:
@@ -88,7 +90,7 @@ class FileSender:
                 raise NotReady("peer.unfinished")
             return await content.file.digest("sha256", part.offset, part.length)
 
-    async def _open(self, part: FileRange, longest: int) -> FileContent:
+    async def _open(self, part: FileRange, max_length: int) -> FileContent:
         task = self._replica.table.tasks.get(part.task_id)
         if task is None:
             raise NotReady("peer.unknown_task")
@@ -97,9 +99,9 @@ class FileSender:
         if content.is_changed:
             content.file.close()
             raise Conflict("file_error.changed", name=content.name)
-        if not 0 < part.length <= longest or part.offset + part.length > content.length:
+        if not 0 < part.length <= max_length or part.offset + part.length > content.length:
             content.file.close()
-            raise InvalidInput("peer.range", most=longest, field="length")
+            raise InvalidInput("peer.range", most=max_length, field="length")
         return content
 
     def _upload_limit(self) -> int:
@@ -240,10 +242,6 @@ class FileReceiver:
         if (task := self._replica.table.tasks.get(self._source)) is None:
             raise NotFound("refused.no_task", id=self._source)
         return task
-
-
-SPEED_WINDOW_S = 0.9
-"""Shortest time over which a speed is measured. The worker polls once per second, and after each event."""
 
 
 class _Copy:
@@ -389,7 +387,7 @@ class CopyDownloader:
         return max(1, limit * copies // (copies + self._aria2_active)) if limit and copies else 0
 
     def _left_for_aria2(self) -> Aria2Limits:
-        """Downloads and copies each keep one slot, so that neither can block the others."""
+        """Return the limits that the copies leave to aria2. Each side keeps a slot, so that neither blocks the other."""
         slots = self._limits.slots - len(self._active())
         limit = self._limits.download_limit
         if limit and self._aria2_active:

@@ -17,7 +17,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
 _CONTENT = struct.Struct(">8sII")
-"""Task id, number of the file (0: all), and end in seconds since the epoch."""
+"""Task id, number of the file (0: all), and expiry in seconds since the epoch."""
 
 _SIGNATURE_BYTES = 16
 
@@ -38,7 +38,7 @@ class ShareLinks:
         self._key = key
 
     def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
-        """Return a token for a file (0: all files) of a completed task, and its end in ms since the epoch."""
+        """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
         if task.state is not TaskState.COMPLETED or task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if file > task.result.file_count:
@@ -47,22 +47,22 @@ class ShareLinks:
             )
         if task.result.file_count == 1:
             file = 1
-        end = self._clock.now() // 1000 + seconds
-        content = _CONTENT.pack(bytes.fromhex(task.id), file, end)
-        return urlsafe_b64encode(content + self._sign(content, task)).decode().rstrip("="), end * 1000
+        expires_at = self._clock.now() // 1000 + seconds
+        content = _CONTENT.pack(bytes.fromhex(task.id), file, expires_at)
+        return urlsafe_b64encode(content + self._sign(content, task)).decode().rstrip("="), expires_at * 1000
 
     def resolve(self, token: str) -> SharedFiles:
         """Check a token. Raises `NotFound` if it is forged, expired or revoked."""
         try:
             data = urlsafe_b64decode(token.encode("ascii") + b"=" * (-len(token) % 4))
             content, signature = data[: _CONTENT.size], data[_CONTENT.size :]
-            task_id, file, end = _CONTENT.unpack(content)
+            task_id, file, expires_at = _CONTENT.unpack(content)
         except (ValueError, struct.error):
             raise _invalid() from None
         task = self._replica.table.tasks.get(task_id.hex())
         if task is None or not hmac.compare_digest(signature, self._sign(content, task)):
             raise _invalid()
-        if end * 1000 <= self._clock.now():
+        if expires_at * 1000 <= self._clock.now():
             raise _invalid()
         return SharedFiles(task, file)
 

@@ -139,7 +139,7 @@ class TaskFiles:
 
     async def open(self, task: Task, index: int) -> FileContent:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
-        # The same while it downloads and on every copy, so that a reader can continue anywhere.
+        # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
         etag = f"{task.id}-{task.attempt}"
         if task.state is TaskState.COMPLETED:
             published = await self._published_file(task, index)
@@ -221,11 +221,11 @@ class TaskFiles:
 
     async def _wait_for(self, task: Task, file: TaskFileResource, offset: int) -> int:
         while True:
-            known = self._replica.table.tasks.get(task.id)
-            if known is None or known.attempt != task.attempt or known.state not in WITH_FILES:
+            current = self._replica.table.tasks.get(task.id)
+            if current is None or current.attempt != task.attempt or current.state not in WITH_FILES:
                 raise Unavailable("file_error.stopped", name=file.name)
-            if known.state is TaskState.COMPLETED:
-                if self._replica.node_id not in (known.node, known.delete_on):  # another node was faster
+            if current.state is TaskState.COMPLETED:
+                if self._replica.node_id not in (current.node, current.delete_on):  # another node was faster
                     raise Unavailable("file_error.stopped", name=file.name)
                 return file.length
             # There is no detail while the worker publishes the files.

@@ -39,12 +39,12 @@ class _SavedMarkers(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Marker:
-    """The marker of the download folder `root`, in its folder `shared`; remembered in the file `memory`."""
+    """The marker of the download folder `root`, in its folder `shared`; remembered in the file `saved_file`."""
 
-    def __init__(self, root: Path, shared: Path, memory: Path) -> None:
+    def __init__(self, root: Path, shared: Path, saved_file: Path) -> None:
         self._root = root
         self._shared = shared
-        self._memory = memory
+        self._saved_file = saved_file
         self._name = ""
 
     def problem(self) -> str:
@@ -52,17 +52,17 @@ class Marker:
 
         Raises `OSError` if it can't be checked, and `Unavailable` if the saved markers are damaged.
         """
-        if self._name and self._is_there(self._name):
+        if self._name and self._exists(self._name):
             return ""
         self._name = self._load().get(str(self._root), "")
-        if not self._name or self._is_there(self._name):
+        if not self._name or self._exists(self._name):
             return ""
         return message("storage.folder_replaced", folder=self._root)
 
     @property
     def advice(self) -> str:
         """The message for users who replaced the folder on purpose."""
-        return message("storage.reset_marker", path=self._memory)
+        return message("storage.reset_marker", path=self._saved_file)
 
     @property
     def is_remembered(self) -> bool:
@@ -77,7 +77,7 @@ class Marker:
             write_durably(self._shared / name, _TEXT)
         markers = self._load() | {str(self._root): name}
         write_durably(
-            self._memory, msgspec.json.format(msgspec.json.encode(_SavedMarkers(markers=markers))), mode=0o600
+            self._saved_file, msgspec.json.format(msgspec.json.encode(_SavedMarkers(markers=markers))), mode=0o600
         )
         self._name = name
 
@@ -92,7 +92,7 @@ class Marker:
     def _list(self) -> list[str]:
         return sorted(name for name in os.listdir(self._shared) if _NAME.fullmatch(name))
 
-    def _is_there(self, name: str) -> bool:
+    def _exists(self, name: str) -> bool:
         try:
             os.lstat(self._shared / name)
         except (FileNotFoundError, NotADirectoryError):
@@ -101,24 +101,24 @@ class Marker:
 
     def _load(self) -> dict[str, str]:
         try:
-            found = msgspec.json.decode(self._memory.read_bytes(), type=_SavedMarkers)
+            found = msgspec.json.decode(self._saved_file.read_bytes(), type=_SavedMarkers)
         except FileNotFoundError:
             return {}
         except ValueError as error:
-            raise Unavailable("storage.marker_damaged", path=self._memory, folder=self._root) from error
+            raise Unavailable("storage.marker_damaged", path=self._saved_file, folder=self._root) from error
         return found.markers
 
 
 class DownloadFolder:
     """The folder `root` as one node uses it. Several nodes can share it; each has its own staging folder in it.
 
-    `memory`: file that records the folder's marker; None accepts any folder.
+    `saved_file`: file that records the folder's marker; None accepts any folder.
     """
 
-    def __init__(self, root: Path, node_id: str, memory: Path | None) -> None:
+    def __init__(self, root: Path, node_id: str, saved_file: Path | None) -> None:
         self.root = root
         self.staging = root / STAGING / node_id
-        self.marker = Marker(root, self.staging.parent, memory) if memory else None
+        self.marker = Marker(root, self.staging.parent, saved_file) if saved_file else None
 
     def of_task(self, task_id: str) -> Path:
         if not TASK_ID.fullmatch(task_id):
@@ -179,7 +179,7 @@ class DownloadFolder:
 
 
 @contextmanager
-def explained(error_code: str) -> Iterator[None]:
+def as_unavailable(error_code: str) -> Iterator[None]:
     """Convert system errors to `Unavailable` with the message `error_code`."""
     try:
         yield

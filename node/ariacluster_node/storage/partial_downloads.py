@@ -1,4 +1,4 @@
-"""Read and write partial downloads; aria2 control files."""
+"""Partial downloads on the disk: aria2's control files (.aria2), and reading and writing the files for a hand-off."""
 
 import bisect
 import errno
@@ -8,6 +8,7 @@ import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import structlog
 
@@ -17,11 +18,29 @@ from ariacluster.messages import message
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.storage.safe_paths import list_tree, real_folder, sync_path
 
+log = structlog.get_logger()
+
 SUFFIX = ".aria2"
 """The control file of X is X.aria2 beside it; X may be the folder of a torrent."""
 
-MAX_BYTES = 64 << 20
+MAX_CONTROL_BYTES = 64 << 20
 """Enough for half a billion pieces."""
+
+MAX_SEGMENTS = 1024
+"""Limit per file. Beyond it, small holes are transferred as data."""
+
+MAX_READ = 16 << 20
+"""Bytes in one read: they are held in memory."""
+
+_SMALL_HOLE = 64 << 10
+"""Sending this many zeros is cheaper than another request."""
+
+INCOMING = "arriving"
+"""Folder for received control files until the transfer is complete."""
+
+MAX_FILES = 100_000
+MAX_FILE_BYTES = 1 << 50
+"""Bytes of one file."""
 
 _VERSION = 1
 _BLOCK = 16 << 10
@@ -33,35 +52,49 @@ _COUNT = struct.Struct(">I")
 _PIECE = struct.Struct(">III")
 
 
-def needed(data: bytes) -> tuple[int, int]:
-    """Return the total length, and the minimum file size for the pieces that the control file lists.
+class Lengths(NamedTuple):
+    """In bytes. `min_size`: the file must be this long to contain the pieces that its control file lists."""
 
-    Raises `Unavailable` if the control file is invalid, truncated or inconsistent.
-    """
+    total: int
+    min_size: int
+
+
+# -- control files ---------------------------------------------------------------------------------------------------
+
+
+def read_lengths(data: bytes) -> Lengths:
+    """Parse a control file. Raises `Unavailable` if it is invalid, truncated or inconsistent."""
     try:
-        return _parsed(data)
+        return _parse(data)
     except (struct.error, ValueError) as error:
-        why = "it is cut short" if isinstance(error, struct.error) else str(error)
-        raise Unavailable("partial.control_file", reason=why) from None
+        reason = "it is cut short" if isinstance(error, struct.error) else str(error)
+        raise Unavailable("partial.control_file", reason=reason) from None
 
 
 def completed_bytes(data: Path) -> int:
-    """Return the bytes in complete pieces that can be resumed. Holes don't tell: some file systems have none."""
-    partial, completed = offered(data), 0
-    for path in controls_of(partial) if partial else ():
+    """Return the bytes in complete pieces that can be resumed. The control files decide: not all file systems report holes."""
+    partial, completed = describe(data), 0
+    for path in _control_files(partial) if partial else ():
         control = (data / path).read_bytes()
         at = _HEAD.size + _HEAD.unpack_from(control)[2]
         piece_length, _, _, field_length = _LENGTHS.unpack_from(control, at)
-        completed += piece_length * int.from_bytes(_bytes(control, at + _LENGTHS.size, field_length)).bit_count()
+        completed += piece_length * int.from_bytes(_slice(control, at + _LENGTHS.size, field_length)).bit_count()
     return completed
 
 
-def has_info_hash(data: bytes) -> bool:
+def _check_control_file(control: bytes, size: int | None) -> None:
+    """Raise `Unavailable` if the control file is invalid or needs more than `size` bytes (None for several files)."""
+    total, min_size = read_lengths(control)
+    if size is not None and not min_size <= size <= total:
+        raise Unavailable("partial.control_mismatch", reach=str(min_size), total=str(total), size=str(size))
+
+
+def _has_info_hash(data: bytes) -> bool:
     """Return whether the control file has an info hash. Its first 10 bytes are enough."""
     return any(data[6:10])
 
 
-def _parsed(data: bytes) -> tuple[int, int]:
+def _parse(data: bytes) -> Lengths:
     version, _extension, hash_length = _HEAD.unpack_from(data)
     if version != _VERSION:
         raise ValueError(f"its version is {version}, not {_VERSION}")
@@ -75,9 +108,9 @@ def _parsed(data: bytes) -> tuple[int, int]:
     pieces = -(-total // piece_length)
     if field_length != -(-pieces // 8):
         raise ValueError("its bitfield has another length than its pieces")
-    field = _bytes(data, at, field_length)
+    field = _slice(data, at, field_length)
     at += field_length
-    reach = min(total, (_last(field, pieces) + 1) * piece_length)
+    min_size = min(total, (_last_set_bit(field, pieces) + 1) * piece_length)
     (in_flight,) = _COUNT.unpack_from(data, at)
     at += _COUNT.size
     for _ in range(in_flight):
@@ -86,22 +119,22 @@ def _parsed(data: bytes) -> tuple[int, int]:
         blocks = -(-length // _BLOCK)
         if index >= pieces or not 0 < length <= piece_length or field_length != -(-blocks // 8):
             raise ValueError("an incomplete piece is invalid")
-        last = _last(_bytes(data, at, field_length), blocks)
+        last = _last_set_bit(_slice(data, at, field_length), blocks)
         at += field_length
         if last >= 0:
-            reach = max(reach, min(total, index * piece_length + min(length, (last + 1) * _BLOCK)))
+            min_size = max(min_size, min(total, index * piece_length + min(length, (last + 1) * _BLOCK)))
     if at != len(data):
         raise ValueError("it is longer than it says")
-    return total, reach
+    return Lengths(total, min_size)
 
 
-def _bytes(data: bytes, at: int, length: int) -> bytes:
+def _slice(data: bytes, at: int, length: int) -> bytes:
     if at + length > len(data):
         raise struct.error
     return data[at : at + length]
 
 
-def _last(field: bytes, count: int) -> int:
+def _last_set_bit(field: bytes, count: int) -> int:
     """Return the index of the last set bit, most significant bit first; -1 if there is none."""
     for index in range(len(field) - 1, -1, -1):
         if byte := field[index]:
@@ -112,61 +145,56 @@ def _last(field: bytes, count: int) -> int:
     return -1
 
 
-log = structlog.get_logger()
-
-MAX_SEGMENTS = 1024
-"""Limit per file. Beyond it, small holes are transferred as data."""
-
-MAX_READ = 16 << 20
-"""Bytes in one read: they are held in memory."""
-
-_SMALL_HOLE = 64 << 10
-"""Sending this many zeros is cheaper than another request."""
+# -- sending ---------------------------------------------------------------------------------------------------------
 
 
-def offered(data: Path) -> Partial | None:
+def describe(data: Path) -> Partial | None:
     """Return the files in `data` that have a valid control file, with the control files last; None if there are none."""
-    found = {os.path.relpath(entry.path, data): entry for entry in list_tree(data)}
-    controls = {path for path in found if path.endswith(SUFFIX) and path.removesuffix(SUFFIX) in found}
+    entries = {os.path.relpath(entry.path, data): entry for entry in list_tree(data)}
+    controls = {path for path in entries if path.endswith(SUFFIX) and path.removesuffix(SUFFIX) in entries}
     files: set[str] = set()
-    kept: set[str] = set()
+    valid_controls: set[str] = set()
     for path in controls:
         top = path.removesuffix(SUFFIX)
-        below = {top} if found[top].is_file() else {p for p in found if p.startswith(f"{top}/") and found[p].is_file()}
-        why = _resume_problem(data, path, below - controls, single=found[top].is_file())
-        if why:
-            log.info("partial file left out", path=path, reason=why)
+        content = (
+            {top}
+            if entries[top].is_file()
+            else {p for p in entries if p.startswith(f"{top}/") and entries[p].is_file()}
+        )
+        reason = _resume_problem(data, path, content - controls, single=entries[top].is_file())
+        if reason:
+            log.info("partial file left out", path=path, reason=reason)
             continue
-        files |= below - controls
-        kept.add(path)
+        files |= content - controls
+        valid_controls.add(path)
     if not files:
         return None
-    return Partial(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(kept))))
+    return Partial(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
-def single(data: Path | None) -> str | None:
+def resumable_name(data: Path | None) -> str | None:
     """Return the name of the only resumable file directly in `data`.
 
     Torrents are excluded, because aria2 would save the .torrent of a URL under that name.
     """
-    partial = offered(data) if data else None
+    partial = describe(data) if data else None
     names = [file.path for file in partial.files if not file.path.endswith(SUFFIX)] if partial else []
     if data is None or len(names) != 1 or "/" in names[0]:
         return None
     with (data / (names[0] + SUFFIX)).open("rb") as file:
-        return None if has_info_hash(file.read(10)) else names[0]
+        return None if _has_info_hash(file.read(10)) else names[0]
 
 
 def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
     """Read a range of `file`. Raises `Unavailable` unless it is a regular file below `data` with the expected size."""
     if not 0 <= length <= MAX_READ or offset < 0 or offset + length > file.size:
         raise Unavailable("partial.read_range", path=file.path, most=str(MAX_READ))
-    path = below(data, file.path)
-    with _Opened(path) as opened:
+    path = _path_below(data, file.path)
+    with _RegularFile(path) as opened:
         if opened.size != file.size:
             raise Unavailable("partial.changed", path=file.path)
         parts: list[bytes] = []
-        while length > 0 and (part := os.pread(opened.number, length, offset)):
+        while length > 0 and (part := os.pread(opened.fd, length, offset)):
             parts.append(part)
             offset += len(part)
             length -= len(part)
@@ -175,7 +203,7 @@ def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
     return b"".join(parts)
 
 
-def below(data: Path, path: str) -> Path:
+def _path_below(data: Path, path: str) -> Path:
     """Return `path` below `data`. Raises `Unavailable` if it is missing or leads through a symlink."""
     try:
         parts = split_path(path)
@@ -189,25 +217,25 @@ def below(data: Path, path: str) -> Path:
     return here / parts[-1]
 
 
-class _Opened:
-    """A plain file, open for reading, and its length."""
+class _RegularFile:
+    """A regular file, open for reading, and its length."""
 
     def __init__(self, path: Path) -> None:
         try:
-            self.number = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+            self.fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         except FileNotFoundError:
             raise Unavailable("partial.missing", path=path.name) from None
-        found = os.fstat(self.number)
-        self.size = found.st_size
-        if not stat.S_ISREG(found.st_mode):
-            os.close(self.number)
+        status = os.fstat(self.fd)
+        self.size = status.st_size
+        if not stat.S_ISREG(status.st_mode):
+            os.close(self.fd)
             raise Unavailable("partial.not_a_file", path=path.name)
 
-    def __enter__(self) -> "_Opened":
+    def __enter__(self) -> "_RegularFile":
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.close(self.number)
+        os.close(self.fd)
 
 
 def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> str:
@@ -218,22 +246,15 @@ def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> 
         sizes = [(data / name).lstat().st_size for name in files]
         if not any(sizes):
             return "it has no data yet"
-        fits((data / path).read_bytes(), sizes[0] if single else None)
+        _check_control_file((data / path).read_bytes(), sizes[0] if single else None)
     except (InvalidInput, Unavailable) as error:
         return error.detail
     return ""
 
 
-def fits(held: bytes, size: int | None) -> None:
-    """Raise `Unavailable` if the control file is invalid or needs more than `size` bytes (None for several files)."""
-    total, reach = needed(held)
-    if size is not None and not reach <= size <= total:
-        raise Unavailable("partial.control_mismatch", reach=str(reach), total=str(total), size=str(size))
-
-
 def _file(data: Path, path: str) -> PartialFile:
-    with _Opened(data / path) as opened:
-        return PartialFile(path=path, size=opened.size, segments=_merged(list(_segments(opened.number, opened.size))))
+    with _RegularFile(data / path) as opened:
+        return PartialFile(path=path, size=opened.size, segments=_merged(list(_segments(opened.fd, opened.size))))
 
 
 def _segments(fd: int, size: int) -> Iterator[tuple[int, int]]:
@@ -259,23 +280,18 @@ def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
     """Merge ranges across small holes, and to limit their number."""
     hole = _SMALL_HOLE
     while True:
-        kept: list[tuple[int, int]] = []
+        merged: list[tuple[int, int]] = []
         for start, length in segments:
-            if kept and start - sum(kept[-1]) < hole:
-                start, length = kept[-1][0], start + length - kept[-1][0]
-                kept.pop()
-            kept.append((start, length))
-        if len(kept) <= MAX_SEGMENTS:
-            return tuple(kept)
+            if merged and start - sum(merged[-1]) < hole:
+                start, length = merged[-1][0], start + length - merged[-1][0]
+                merged.pop()
+            merged.append((start, length))
+        if len(merged) <= MAX_SEGMENTS:
+            return tuple(merged)
         hole *= 2
 
 
-INCOMING = "arriving"
-"""Folder for received control files until the transfer is complete."""
-
-MAX_FILES = 100_000
-MAX_SIZE = 1 << 50
-"""Bytes of one file."""
+# -- receiving -------------------------------------------------------------------------------------------------------
 
 
 class PartialWriter:
@@ -285,26 +301,26 @@ class PartialWriter:
         self._folder = folder
         self._data = data
         self._partial = partial
-        controls = controls_of(partial)
-        self._places: dict[str, Path] = {}
+        controls = _control_files(partial)
+        self._paths: dict[str, Path] = {}
         for number, file in enumerate(partial.files):
-            self._places[file.path] = folder / INCOMING / str(number) if file.path in controls else data / file.path
+            self._paths[file.path] = folder / INCOMING / str(number) if file.path in controls else data / file.path
         self._files = {file.path: file for file in partial.files}
         self._controls = [file for file in partial.files if file.path in controls]
         self._received: dict[str, list[tuple[int, int]]] = {file.path: [] for file in partial.files}
         self._lock = threading.Lock()
         self._ended = False
 
-    def make(self) -> None:
+    def create_files(self) -> None:
         """Create sparse files of the full size."""
         room = os.statvfs(self._folder)
         if room.f_bavail * room.f_frsize < self._partial.length:
             raise Unavailable("partial.no_room", size=str(self._partial.length))
         (self._folder / INCOMING).mkdir()
         for file in self._partial.files:
-            place = self._places[file.path]
-            place.parent.mkdir(parents=True, exist_ok=True)
-            fd = os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
+            path = self._paths[file.path]
+            path.parent.mkdir(parents=True, exist_ok=True)
+            fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
             try:
                 os.ftruncate(fd, file.size)
             finally:
@@ -315,15 +331,15 @@ class PartialWriter:
             raise Unavailable("partial.write_range", path=file.path)
         with self._lock:
             self._check_open()
-            fd = os.open(self._places[file.path], os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            fd = os.open(self._paths[file.path], os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
             try:
                 at, left = offset, memoryview(data)
                 while left:
-                    wrote = os.pwrite(fd, left, at)
-                    at, left = at + wrote, left[wrote:]
+                    written = os.pwrite(fd, left, at)
+                    at, left = at + written, left[written:]
             finally:
                 os.close(fd)
-            _note(self._received[file.path], offset, offset + len(data))
+            _add_span(self._received[file.path], offset, offset + len(data))
 
     def finish(self, partial: Partial) -> None:
         """Verify and sync the data, then move the control files into place."""
@@ -336,20 +352,20 @@ class PartialWriter:
                     _covers(self._received[file.path], start, start + length) for start, length in file.segments
                 ):
                     raise Unavailable("partial.incomplete", path=file.path)
-                if self._places[file.path].lstat().st_size != file.size:
+                if self._paths[file.path].lstat().st_size != file.size:
                     raise Unavailable("partial.wrong_length", path=file.path)
             for file in self._controls:
                 single = self._files.get(file.path.removesuffix(SUFFIX))
-                fits(self._places[file.path].read_bytes(), single.size if single else None)
+                _check_control_file(self._paths[file.path].read_bytes(), single.size if single else None)
             self._ended = True
             for file in self._partial.files:
-                sync_path(self._places[file.path])
+                sync_path(self._paths[file.path])
             folders = {parent for file in self._partial.files for parent in _folders(self._data, file.path)}
             for folder in folders:
                 sync_path(folder)
             sync_path(self._folder)
             for file in self._controls:
-                os.replace(self._places[file.path], self._data / file.path)
+                os.replace(self._paths[file.path], self._data / file.path)
             for folder in folders:
                 sync_path(folder)
             (self._folder / INCOMING).rmdir()
@@ -364,11 +380,11 @@ class PartialWriter:
             raise Unavailable("partial.ended")
 
 
-def check(partial: Partial) -> None:
+def check_listing(partial: Partial) -> None:
     """Raise `InvalidInput` if another node's manifest has unsafe paths, inconsistent sizes or files that can't be resumed."""
     if not 0 < len(partial.files) <= MAX_FILES:
         raise _invalid(message("partial.file_count", count=str(len(partial.files))))
-    controls = controls_of(partial)
+    controls = _control_files(partial)
     paths: set[str] = set()
     above: set[str] = set()
     for file in partial.files:
@@ -380,14 +396,14 @@ def check(partial: Partial) -> None:
         above.update(tops[:-1])
         if file.path not in controls and not any(top + SUFFIX in controls for top in tops):
             raise _invalid(message("partial.no_control_file", path=repr(file.path)))
-        _check_lengths(file, MAX_BYTES if file.path in controls else MAX_SIZE)
+        _check_lengths(file, MAX_CONTROL_BYTES if file.path in controls else MAX_FILE_BYTES)
     if clash := above & paths:
         raise _invalid(message("partial.file_and_folder", path=repr(min(clash))))
     if controls == paths:
         raise _invalid("partial.only_control_files")
 
 
-def controls_of(partial: Partial) -> set[str]:
+def _control_files(partial: Partial) -> set[str]:
     """Return the files that are control files of other files or folders."""
     tops: set[str] = set()
     for file in partial.files:
@@ -397,8 +413,8 @@ def controls_of(partial: Partial) -> set[str]:
     return {path for path in named if path.removesuffix(SUFFIX) in tops}
 
 
-def _check_lengths(file: PartialFile, longest: int) -> None:
-    if not 0 <= file.size <= longest or len(file.segments) > MAX_SEGMENTS:
+def _check_lengths(file: PartialFile, max_size: int) -> None:
+    if not 0 <= file.size <= max_size or len(file.segments) > MAX_SEGMENTS:
         size, count = str(file.size), str(len(file.segments))
         raise _invalid(message("partial.too_large", path=repr(file.path), size=size, count=count))
     end = 0
@@ -408,8 +424,8 @@ def _check_lengths(file: PartialFile, longest: int) -> None:
         end = start + length
 
 
-def _invalid(why: str) -> InvalidInput:
-    return InvalidInput("partial.invalid", reason=why, field="files")
+def _invalid(reason: str) -> InvalidInput:
+    return InvalidInput("partial.invalid", reason=reason, field="files")
 
 
 def _folders(data: Path, path: str) -> list[Path]:
@@ -418,7 +434,7 @@ def _folders(data: Path, path: str) -> list[Path]:
     return [data.joinpath(*parts[:n]) for n in range(len(parts) + 1)]
 
 
-def _note(spans: list[tuple[int, int]], start: int, end: int) -> None:
+def _add_span(spans: list[tuple[int, int]], start: int, end: int) -> None:
     """Add [start, end) to `spans`, keeping them sorted and disjoint."""
     first = bisect.bisect_left(spans, start, key=lambda span: span[1])
     last = bisect.bisect_right(spans, end, key=lambda span: span[0])

@@ -22,8 +22,8 @@ import structlog
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, fit, numbered, split_path
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
-from ariacluster_node.storage.cross_device import Copy, is_same_tree
-from ariacluster_node.storage.download_folder import DownloadFolder, explained
+from ariacluster_node.storage.cross_device import CrossDeviceCopy, is_same_tree
+from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
 from ariacluster_node.storage.interface import PublishRequest, Receipt, StagingFolder
 from ariacluster_node.storage.partial_downloads import SUFFIX
 from ariacluster_node.storage.published_files import FileList
@@ -45,7 +45,7 @@ log = structlog.get_logger()
 _LINKS = "twin"
 """Folder with hard links to the data. They are published while aria2 seeds the originals."""
 
-_WHOLE = "whole"
+_COMPLETE = "whole"
 """File that marks a download as complete and records what was requested (`StagingFolder.whole`).
 
 Until the data is synced, it also has the boot id and is valid only until the next reboot.
@@ -60,9 +60,9 @@ _COPIED = "copied"
 _NO_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK, errno.EACCES}
 """Errors of file systems without hard links (FAT, some network shares)."""
 
-_BOOT = Path("/proc/sys/kernel/random/boot_id")
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
-_RUN = secrets.token_hex(8)
+_PROCESS_ID = secrets.token_hex(8)
 
 _SYNC_THREADS = 16
 """Concurrent fsyncs. They share the disk's flushes, for which aria2 waits, too."""
@@ -79,7 +79,7 @@ class _BatchItem:
         self.id = request.task_id
         self.entries: list[os.DirEntry[str]] = []
         self.is_new = False
-        self.again = False
+        self.is_retry = False
         self.error: Unavailable | None = None
 
 
@@ -92,51 +92,51 @@ class Publisher:
         self._receipts = receipts
         self._published = published
         self._warned: set[str] = set()
-        self._copies: dict[str, Copy] = {}
-        self._lost: set[str] = set()
+        self._copies: dict[str, CrossDeviceCopy] = {}
+        self._sync_failed: set[str] = set()
         """Tasks whose fsync has failed."""
         self._synced: set[str] = set()
         """Tasks whose files `sync` has written to the disk: doing that again takes seconds if they are many."""
-        self._names = threading.Lock()
+        self._names_lock = threading.Lock()
 
     def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         """Publish a batch, one step at a time for all tasks, to share the fsyncs. Names are final only after the renames."""
         batch = [_BatchItem(request) for request in requests]
-        _together(batch, "storage.cannot_read", self._folder.has_staging)
+        _step_for_all(batch, "storage.cannot_read", self._folder.has_staging)
         self._sync_all(batch)
         reserved: set[str] = set()
-        with self._names:
-            _step(batch, "storage.cannot_publish", lambda item: self._prepare(item, reserved))
-        fresh = [item for item in batch if item.is_new and item.error is None]
-        _together(fresh, "storage.cannot_write", lambda: self._receipts.write({o.id: o.publication for o in fresh}))
-        fresh = [item for item in fresh if item.error is None]
-        _together(fresh, "storage.cannot_write", lambda: self._list_files({o.id: o.publication for o in fresh}))
-        with self._names:
-            _step(batch, "storage.cannot_publish", self._move)
+        with self._names_lock:
+            _step_for_each(batch, "storage.cannot_publish", lambda item: self._prepare(item, reserved))
+        new = [item for item in batch if item.is_new and item.error is None]
+        _step_for_all(new, "storage.cannot_write", lambda: self._receipts.write({o.id: o.publication for o in new}))
+        new = [item for item in new if item.error is None]
+        _step_for_all(new, "storage.cannot_write", lambda: self._record_files({o.id: o.publication for o in new}))
+        with self._names_lock:
+            _step_for_each(batch, "storage.cannot_publish", self._move)
         into: dict[Path, list[_BatchItem]] = {}
         for item in batch:
             for folder in _destination_folders(self._root, item.publication) if item.error is None else ():
                 into.setdefault(folder, []).append(item)
         for folder, items in into.items():
-            _together(items, "storage.cannot_write", functools.partial(sync_path, folder))
+            _step_for_all(items, "storage.cannot_write", functools.partial(sync_path, folder))
         for item in batch:
             if item.error is None:
                 self._clear_copy(item.id)
-            elif item.id not in self._lost and _has_files(item.entries):
+            elif item.id not in self._sync_failed and _has_files(item.entries):
                 with suppress(OSError):  # its disk may be full
-                    self._note_whole(item.request, "")
+                    self._mark_complete(item.request, "")
         return [item.error or item.publication.receipt for item in batch]
 
     def sync(self, request: PublishRequest) -> None:
         data, publication = self._folder.data_of(request.task_id), self._receipts.get(request.task_id)
         if data is None or (publication and not _has_pending_moves(_source(data, publication), publication)):
             return
-        with suppress(OSError):  # the disk may be full; it only matters if the node ends now
-            self._note_whole(request, _boot())
+        with suppress(OSError):  # go on if the disk is full: the mark only matters if the node stops now
+            self._mark_complete(request, _boot_id())
         self._sync(request.task_id, list(list_tree(data)))
         self._synced.add(request.task_id)
         with suppress(OSError):
-            self._note_whole(request, "")
+            self._mark_complete(request, "")
         self._copy(request.task_id).prepare(data, request.dir)
 
     def inspect(self, task_id: str) -> StagingFolder:
@@ -149,7 +149,7 @@ class Publisher:
         return publication is not None and _are_files_intact(self._root, publication)
 
     def has_lost_data(self, task_id: str) -> bool:
-        return task_id in self._lost
+        return task_id in self._sync_failed
 
     def has_pending_renames(self, task_id: str, data: Path) -> bool:
         publication = self._receipts.get(task_id)
@@ -157,14 +157,14 @@ class Publisher:
 
     def forget(self, task_id: str) -> None:
         """Forget whether the task's data has reached the disk, because it changes."""
-        self._lost.discard(task_id)
+        self._sync_failed.discard(task_id)
         self._synced.discard(task_id)
 
     def remove_leftovers(self, task_id: str) -> None:
         """Remove the task's copy on another file system, and its mark as complete."""
         self._new_copy(task_id).clear()
         with suppress(NotADirectoryError):
-            remove(self._folder.of_task(task_id) / _WHOLE)
+            remove(self._folder.of_task(task_id) / _COMPLETE)
 
     def is_copying(self, task_id: str) -> bool:
         return task_id in self._copies
@@ -186,8 +186,8 @@ class Publisher:
             publication = self._receipts.get(task_id) if data else None
             data = _source(data, publication) if data and publication else None
             if data and publication and _has_pending_moves(data, publication):
-                with self._names:
-                    publication = self._make_moves(task_id, data, publication, again=True, copies=False)
+                with self._names_lock:
+                    publication = self._make_moves(task_id, data, publication, is_retry=True, may_copy=False)
                 for folder in _destination_folders(self._root, publication):
                     sync_path(folder)
                 log.info("publication finished", task=task_id)
@@ -202,30 +202,30 @@ class Publisher:
     def _content(self, task_id: str) -> int:
         """Return the content id of a complete but unpublished download; 0 if it is incomplete."""
         try:
-            content, boot = (self._folder.of_task(task_id) / _WHOLE).read_text().split(" ")
-            return int(content) if boot in ("", _boot()) else 0
+            content, boot = (self._folder.of_task(task_id) / _COMPLETE).read_text().split(" ")
+            return int(content) if boot in ("", _boot_id()) else 0
         except (OSError, ValueError):
             publication = self._receipts.get(task_id)  # left by an unfinished publication
             return publication.content if publication else 0
 
-    def _note_whole(self, request: PublishRequest, boot: str) -> None:
-        note = self._folder.of_task(request.task_id) / _WHOLE
+    def _mark_complete(self, request: PublishRequest, boot: str) -> None:
+        mark = self._folder.of_task(request.task_id) / _COMPLETE
         if boot:
-            note.write_text(f"{request.content} {boot}")
+            mark.write_text(f"{request.content} {boot}")
         else:
-            write_durably(note, f"{request.content} ".encode())
+            write_durably(mark, f"{request.content} ".encode())
 
-    def _new_copy(self, task_id: str) -> Copy:
-        return Copy(
+    def _new_copy(self, task_id: str) -> CrossDeviceCopy:
+        return CrossDeviceCopy(
             self._root, self._folder.of_task(task_id) / _COPY, f"{STAGING}-{self._folder.staging.name}-{task_id}"
         )
 
-    def _copy(self, task_id: str) -> Copy:
+    def _copy(self, task_id: str) -> CrossDeviceCopy:
         """Return the task's running copy, or a new one."""
-        if (known := self._copies.get(task_id)) is not None and not known.ended:
-            return known
-        if known is not None:
-            known.end()
+        if (running := self._copies.get(task_id)) is not None and not running.ended:
+            return running
+        if running is not None:
+            running.end()
         self._copies[task_id] = self._new_copy(task_id)
         return self._copies[task_id]
 
@@ -235,18 +235,18 @@ class Publisher:
 
     def _sync(self, task_id: str, entries: list[os.DirEntry[str]]) -> None:
         """Sync the data and remember failures: Linux reports a lost write only once."""
-        if task_id in self._lost:
+        if task_id in self._sync_failed:
             raise Unavailable("storage.sync_failed", id=task_id)
         try:
             _sync_files(entries)
         except OSError:
-            self._lost.add(task_id)
-            remove(self._folder.of_task(task_id) / _WHOLE)
+            self._sync_failed.add(task_id)
+            remove(self._folder.of_task(task_id) / _COMPLETE)
             raise
 
     def _sync_all(self, batch: Sequence[_BatchItem]) -> None:
         """Sync several files concurrently, so that they share a journal commit."""
-        sync_items = functools.partial(_step, error_code="storage.cannot_write", do=self._sync_data)
+        sync_items = functools.partial(_step_for_each, error_code="storage.cannot_write", do=self._sync_data)
         if len(batch) < 2:
             sync_items(batch)
             return
@@ -260,7 +260,7 @@ class Publisher:
         if not (real_folder(folder) and real_folder(data)):
             raise Unavailable("storage.no_files", id=item.id, folder=self._root)
         item.data, item.entries = data, list(list_tree(data))
-        if item.id in self._lost or item.id not in self._synced:
+        if item.id in self._sync_failed or item.id not in self._synced:
             self._sync(item.id, item.entries)
         self._synced.discard(item.id)
         if item.request.seeding and self._receipts.get(item.id) is None:
@@ -271,48 +271,48 @@ class Publisher:
     def _prepare(self, item: _BatchItem, reserved: set[str]) -> None:
         """Determine what to publish, and whether a receipt must be written."""
         publication = self._receipts.get(item.id)
-        item.again = publication is not None
+        item.is_retry = publication is not None
         item.is_new = publication is None or publication.attempt != item.request.attempt
         if publication is not None and item.is_new:  # an earlier attempt could not finish it
             if not publication.content or not _has_pending_moves(_source(item.data, publication), publication):
                 raise Unavailable("storage.other_attempt", id=item.id)
-            begun = _has_moved_any(_source(item.data, publication), publication)
-            publication = msgspec.structs.replace(publication, attempt=item.request.attempt) if begun else None
+            has_started = _has_moved_any(_source(item.data, publication), publication)
+            publication = msgspec.structs.replace(publication, attempt=item.request.attempt) if has_started else None
         item.publication = publication or _plan_publication(self._root, item.data, item.entries, item.request, reserved)
 
     def _move(self, item: _BatchItem) -> None:
         item.publication = self._make_moves(
-            item.id, _source(item.data, item.publication), item.publication, again=item.again
+            item.id, _source(item.data, item.publication), item.publication, is_retry=item.is_retry
         )
 
     def _make_moves(
-        self, task_id: str, data: Path, publication: Publication, *, again: bool, copies: bool = True
+        self, task_id: str, data: Path, publication: Publication, *, is_retry: bool, may_copy: bool = True
     ) -> Publication:
-        def carry(source: Path) -> Path:
-            return self._copy(task_id).carry(source, publication.dir, copies=copies)
+        def copy_to_destination(source: Path) -> Path:
+            return self._copy(task_id).copy_of(source, publication.dir, create=may_copy)
 
         def save(corrected: Publication) -> None:
             self._receipts.correct(task_id, corrected)
-            self._list_files({task_id: corrected})
+            self._record_files({task_id: corrected})
 
-        return _run_moves(self._root, data, publication, save, carry, again=again)
+        return _run_moves(self._root, data, publication, save, copy_to_destination, is_retry=is_retry)
 
-    def _list_files(self, published: Mapping[str, Publication]) -> None:
+    def _record_files(self, published: Mapping[str, Publication]) -> None:
         if self._published is not None:
             self._published.record({task_id: publication.files for task_id, publication in published.items()})
 
 
-def _step(batch: Sequence[_BatchItem], error_code: str, do: Callable[[_BatchItem], None]) -> None:
+def _step_for_each(batch: Sequence[_BatchItem], error_code: str, do: Callable[[_BatchItem], None]) -> None:
     """Run a step for each task; those that fail skip the remaining steps."""
     for item in batch:
         if item.error is None:
-            _together((item,), error_code, functools.partial(do, item))
+            _step_for_all((item,), error_code, functools.partial(do, item))
 
 
-def _together(items: Sequence[_BatchItem], error_code: str, do: Callable[[], object]) -> None:
+def _step_for_all(items: Sequence[_BatchItem], error_code: str, do: Callable[[], object]) -> None:
     """Run one step for the whole batch; if it fails, all tasks fail."""
     try:
-        with explained(error_code):
+        with as_unavailable(error_code):
             if items:
                 do()
     except Unavailable as error:
@@ -329,68 +329,70 @@ def _has_files(entries: Sequence[os.DirEntry[str]]) -> bool:
     return any(entry.is_file(follow_symlinks=False) and not entry.name.endswith(SUFFIX) for entry in entries)
 
 
-def _boot() -> str:
+def _boot_id() -> str:
     """Return the boot id, or an id of this process if the system has none."""
     try:
-        return _BOOT.read_text().strip() or _RUN
+        return _BOOT_ID.read_text().strip() or _PROCESS_ID
     except OSError:
-        return _RUN
+        return _PROCESS_ID
 
 
 # -- the renames -------------------------------------------------------------------------------------------------------
 
 
 def _plan_publication(
-    root: Path, data: Path, found: list[os.DirEntry[str]], work: PublishRequest, promised: set[str]
+    root: Path, data: Path, entries: list[os.DirEntry[str]], request: PublishRequest, reserved_paths: set[str]
 ) -> Publication:
-    """Plan the renames and the folders to create. `found`: the entries of `data`. `promised`: reserved paths, which
-    this extends.
+    """Plan the renames and the folders to create. `entries`: those of `data`. `reserved_paths`: the targets of the
+    batch so far, which this extends.
 
     Renames files that are not UTF-8 and removes control files in subfolders. Control files and aria2's `[METADATA]`
     files are not published. Neither is a file with a control file if others have none: it is left from an attempt with
     another name. If all have one, that is due to `force-save` or `select-file`.
     """
-    if _rename_non_utf8(found) + _drop_inner_control_files(data, found):
-        found = list(list_tree(data))
+    if _rename_non_utf8(entries) + _drop_inner_control_files(data, entries):
+        entries = list(list_tree(data))
     at_top = len(os.path.join(data, ""))
-    top = {entry.name for entry in found if "/" not in entry.path[at_top:]}
+    top = {entry.name for entry in entries if "/" not in entry.path[at_top:]}
     names = [name for name in sorted(top) if not name.endswith(SUFFIX) and not name.startswith("[METADATA]")]
     names = [name for name in names if name + SUFFIX not in top] or names
-    stats = _stats(data, names, found)
+    stats = _stats(data, names, entries)
     if not any(stats.values()):
         raise Unavailable("storage.no_file")
-    missing = missing_folders(root, work.dir)
-    folder = os.path.join(root, work.dir)
-    renamed = work.name if work.name and len(names) == 1 and (data / names[0]).is_file() else ""
-    moves = tuple(Move(name, _free_name(folder, renamed or name, promised)) for name in names)
-    promised.update(os.path.join(folder, move.target) for move in moves)
-    at = "/".join(parts_of(work.dir))
+    missing = missing_folders(root, request.dir)
+    folder = os.path.join(root, request.dir)
+    renamed = request.name if request.name and len(names) == 1 and (data / names[0]).is_file() else ""
+    moves = tuple(Move(name, _free_name(folder, renamed or name, reserved_paths)) for name in names)
+    reserved_paths.update(os.path.join(folder, move.target) for move in moves)
+    at = "/".join(parts_of(request.dir))
     files = [
-        (_entry("/".join(filter(None, (at, move.target, below))), known.st_size), known.st_mtime_ns)
+        (_entry("/".join(filter(None, (at, move.target, below))), status.st_size), status.st_mtime_ns)
         for move in moves
-        for below, known in stats[move.source]
+        for below, status in stats[move.source]
     ]
-    entries = [entry for entry, _ in files]
+    file_entries = [entry for entry, _ in files]
     times = tuple(time for _, time in files)
     result = Result(
-        total_bytes=sum(entry.length for entry in entries), file_count=len(entries), files=tuple(entries[:MAX_FILES])
+        total_bytes=sum(entry.length for entry in file_entries),
+        file_count=len(file_entries),
+        files=tuple(file_entries[:MAX_FILES]),
     )
     return Publication(
-        attempt=work.attempt,
-        dir=work.dir,
+        attempt=request.attempt,
+        dir=request.dir,
         made=tuple(missing),
         moves=moves,
         result=result,
         times=times,
-        content=work.content,
-        linked=work.seeding,
-        unlisted=tuple(entries[MAX_FILES:]),
+        content=request.content,
+        linked=request.seeding,
+        unlisted=tuple(file_entries[MAX_FILES:]),
     )
 
 
-def _sync_files(found: list[os.DirEntry[str]]) -> None:
+def _sync_files(entries: list[os.DirEntry[str]]) -> None:
     """Sync all files of a finished download, so that it survives a power cut."""
-    for entry in found:
+    for entry in entries:
         if not entry.name.endswith(SUFFIX):
             sync_path(entry)
 
@@ -400,22 +402,22 @@ def _run_moves(
     data: Path,
     publication: Publication,
     save: Callable[[Publication], None],
-    carry: Callable[[Path], Path],
+    copy_to_destination: Callable[[Path], Path],
     *,
-    again: bool,
+    is_retry: bool,
 ) -> Publication:
-    """Run the remaining renames and return the final publication. Safe to repeat (`again`).
+    """Run the remaining renames and return the final publication. Safe to repeat (`is_retry`).
 
-    If a name was taken in the meantime, a free one is saved in the receipt first (`save`). `carry` copies a file or
-    folder to the destination's file system and returns the copy.
+    If a name was taken in the meantime, a free one is saved in the receipt first (`save`). `copy_to_destination` copies a
+    file or folder to the destination's file system and returns the copy.
     """
     destination = root / publication.dir
     missing_folders(root, publication.dir)  # a symlink may have appeared
     if publication.dir and not destination.is_dir():
         destination.mkdir(parents=True, exist_ok=True)
     for index, move in enumerate(publication.moves):
-        reserved = again
-        while not _move_or_copy(data / move.source, destination / move.target, carry, reserved=reserved):
+        reserved = is_retry
+        while not _move_or_copy(data / move.source, destination / move.target, copy_to_destination, reserved=reserved):
             reserved = False
             is_renamed = not move.target.startswith(os.path.splitext(move.source)[0])
             move = Move(move.source, _free_name(os.fspath(destination), move.target if is_renamed else move.source))
@@ -425,7 +427,7 @@ def _run_moves(
 
 
 def _destination_folders(root: Path, publication: Publication) -> list[Path]:
-    """Return the destination folders, which must be synced. The source need not be: a leftover there is the same file."""
+    """Return the destination folders, which must be synced. A lost change of the source only leaves a second hard link."""
     return list(dict.fromkeys((root, *(root / path for path in publication.made), root / publication.dir)))
 
 
@@ -434,15 +436,15 @@ def _has_pending_moves(data: Path, publication: Publication) -> bool:
     return any(os.path.lexists(data / move.source) for move in publication.moves)
 
 
-def _link_all(data: Path, found: list[os.DirEntry[str]], twin: Path) -> None:
+def _link_all(data: Path, entries: list[os.DirEntry[str]], links: Path) -> None:
     """Hard-link all files except aria2's own. Raises `OSError` if the file system has no hard links."""
-    remove(twin)
-    twin.mkdir()
-    for entry in found:
-        path = twin / os.path.relpath(entry.path, data)
+    remove(links)
+    links.mkdir()
+    for entry in entries:
+        path = links / os.path.relpath(entry.path, data)
         if entry.is_dir(follow_symlinks=False):
             path.mkdir()
-        elif not (entry.name.endswith(SUFFIX) and path.parent == twin):
+        elif not (entry.name.endswith(SUFFIX) and path.parent == links):
             os.link(entry.path, path, follow_symlinks=False)
 
 
@@ -456,10 +458,10 @@ def _are_files_intact(root: Path, publication: Publication) -> bool:
     files = publication.result.files
     for file, time in itertools.zip_longest(files, publication.times[: len(files)]):
         try:
-            found = (root / file.path).lstat()
+            status = (root / file.path).lstat()
         except OSError:
             return False
-        if not is_unchanged(found, file.length, found.st_mtime_ns if time is None else time):
+        if not is_unchanged(status, file.length, status.st_mtime_ns if time is None else time):
             return False
     return True
 
@@ -473,13 +475,13 @@ def _entry(path: str, length: int) -> FileEntry:
     return FileEntry(path=path, length=length)
 
 
-def _free_name(folder: str, name: str, promised: Collection[str] = ()) -> str:
+def _free_name(folder: str, name: str, reserved_paths: Collection[str] = ()) -> str:
     candidates: Iterator[str] = itertools.chain((name,), (numbered(name, n) for n in itertools.count(1)))
     return next(
         candidate
         for candidate in candidates
         if candidate != STAGING  # in any folder: a copy gets the path without the task's `dir`
-        and (path := os.path.join(folder, candidate)) not in promised
+        and (path := os.path.join(folder, candidate)) not in reserved_paths
         and not os.path.lexists(path)
     )
 
@@ -499,17 +501,19 @@ def _renamed(publication: Publication, index: int, move: Move) -> Publication:
     return msgspec.structs.replace(publication, moves=moves, result=result, unlisted=rename(publication.unlisted))
 
 
-def _move_or_copy(source: Path, target: Path, carry: Callable[[Path], Path], *, reserved: bool) -> bool:
+def _move_or_copy(source: Path, target: Path, copy_to_destination: Callable[[Path], Path], *, reserved: bool) -> bool:
     """Move a file or folder, also across file systems."""
-    # The copy was published before a crash.
-    published = reserved and os.path.lexists(source) and not _same(source, target) and is_same_tree(source, target)
+    # An equal file at the reserved target is the copy that was published before a crash.
+    published = (
+        reserved and os.path.lexists(source) and not _is_same_file(source, target) and is_same_tree(source, target)
+    )
     if not published:
         try:
             return _move(source, target, reserved=reserved)
         except OSError as error:
             if error.errno != errno.EXDEV:
                 raise
-        if not _move(carry(source), target, reserved=reserved):
+        if not _move(copy_to_destination(source), target, reserved=reserved):
             return False
     # Rename first: after a crash, a half-removed folder would not be recognized as published.
     aside = source.parent.with_name(_COPIED)
@@ -525,9 +529,9 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
     Other nodes may publish into the same folder, so the name is claimed atomically: with a hard link, or with an empty
     placeholder that is then replaced. `reserved`: an existing placeholder may be from an earlier try.
     """
-    folder = source.is_dir()
+    is_folder = source.is_dir()
     try:
-        if not folder:
+        if not is_folder:
             os.link(source, target, follow_symlinks=False)
             source.unlink()
             return True
@@ -536,12 +540,12 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
             return True
         if error.errno not in _NO_LINKS | {errno.EEXIST}:
             raise
-    if _same(source, target):  # linked before a crash
+    if _is_same_file(source, target):  # linked before a crash
         source.unlink()
         return True
-    if os.path.lexists(target) and not (reserved and _vacant(source, target)):
+    if os.path.lexists(target) and not (reserved and _is_placeholder(source, target)):
         return False
-    if folder:
+    if is_folder:
         try:
             target.mkdir()
         except FileExistsError:
@@ -564,13 +568,14 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
     try:
         os.replace(source, target)
     except OSError:
-        if _vacant(source, target):  # our placeholder
+        if _is_placeholder(source, target):  # our placeholder
             target.unlink()
         raise
     return True
 
 
-def _vacant(source: Path, target: Path) -> bool:
+def _is_placeholder(source: Path, target: Path) -> bool:
+    """Return whether `target` is an empty file or folder like the one with which `_move` claims a name."""
     if target.is_symlink() or source.is_dir() != target.is_dir():
         return False
     if target.is_dir():
@@ -578,28 +583,30 @@ def _vacant(source: Path, target: Path) -> bool:
     return target.is_file() and target.stat().st_size == 0
 
 
-def _same(source: Path, target: Path) -> bool:
+def _is_same_file(source: Path, target: Path) -> bool:
     try:
         return os.path.samestat(source.lstat(), target.lstat())
     except FileNotFoundError:
         return False
 
 
-def _stats(data: Path, names: list[str], found: list[os.DirEntry[str]]) -> dict[str, list[tuple[str, os.stat_result]]]:
+def _stats(
+    data: Path, names: list[str], entries: list[os.DirEntry[str]]
+) -> dict[str, list[tuple[str, os.stat_result]]]:
     """Return the files of each entry, with paths relative to it; the path is empty for the entry itself."""
     stats: dict[str, list[tuple[str, os.stat_result]]] = {name: [] for name in names}
     begin = len(os.path.join(data, ""))
-    for entry in found:
+    for entry in entries:
         name, _, below = entry.path[begin:].partition("/")
         if name in stats and not entry.is_dir(follow_symlinks=False):
             stats[name].append((below, entry.stat(follow_symlinks=False)))
     return stats
 
 
-def _drop_inner_control_files(data: Path, found: list[os.DirEntry[str]]) -> int:
+def _drop_inner_control_files(data: Path, entries: list[os.DirEntry[str]]) -> int:
     """Remove control files in subfolders, which Metalinks leave. Return their number."""
     dropped = 0
-    for path in (Path(entry) for entry in found if entry.name.endswith(SUFFIX)):
+    for path in (Path(entry) for entry in entries if entry.name.endswith(SUFFIX)):
         if path.suffix == SUFFIX and path.parent != data and path.with_suffix("").is_file() and _is_control_file(path):
             path.unlink()
             dropped += 1
@@ -612,10 +619,10 @@ def _is_control_file(path: Path) -> bool:
         return file.read(5) == b"\0\1\0\0\0"  # version 1, no unknown extensions
 
 
-def _rename_non_utf8(found: list[os.DirEntry[str]]) -> int:
+def _rename_non_utf8(entries: list[os.DirEntry[str]]) -> int:
     """Rename files whose names are not UTF-8, because the API can't represent them. Return their number."""
     renamed = 0
-    for entry in reversed(found):  # children before their folders
+    for entry in reversed(entries):  # children before their folders
         try:
             entry.name.encode()
         except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""Paths that stay inside the folder; atomic, synced writes."""
+"""File operations that no path or symlink can lead out of the download folder, and atomic, synced writes."""
 
 import errno
 import os
@@ -12,8 +12,7 @@ from ariacluster.domain.file_names import STAGING, split_path
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
 
-
-_COARSE_NS = 2_000_000_000
+FAT_TIME_STEP_NS = 2_000_000_000
 """FAT keeps times in steps of two seconds."""
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -22,7 +21,7 @@ _FILE = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def parts_of(dir: str) -> tuple[str, ...]:
-    """The parts of a task's `dir`, or `Unavailable` if they do not stay below the download folder."""
+    """Return the parts of a task's `dir`. Raises `Unavailable` if they do not stay below the download folder."""
     if not dir:
         return ()
     pure = PurePosixPath(dir)
@@ -104,10 +103,10 @@ def open_regular(root: Path, path: str) -> int:
     return descriptor
 
 
-def is_unchanged(found: os.stat_result, length: int, modified: int) -> bool:
+def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
     """Return whether it is a regular file with this length (bytes) and time (ns since the epoch)."""
-    same_time = abs(found.st_mtime_ns - modified) <= _COARSE_NS
-    return stat.S_ISREG(found.st_mode) and found.st_size == length and same_time
+    same_time = abs(status.st_mtime_ns - modified) <= FAT_TIME_STEP_NS
+    return stat.S_ISREG(status.st_mode) and status.st_size == length and same_time
 
 
 def _not_regular(root: Path, path: str) -> NotFound:
@@ -122,12 +121,12 @@ def real_folder(path: Path) -> bool:
 def stat_folder(path: Path) -> os.stat_result | None:
     """Return the status of the folder, or None if it is missing. Raises like `real_folder`."""
     try:
-        found = os.lstat(path)
+        status = os.lstat(path)
     except FileNotFoundError:
         return None
-    if not stat.S_ISDIR(found.st_mode):
+    if not stat.S_ISDIR(status.st_mode):
         raise Unavailable("storage.not_a_folder", path=path)
-    return found
+    return status
 
 
 def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:
@@ -167,13 +166,13 @@ def _last_first(folder: str | os.PathLike[str]) -> list[os.DirEntry[str]]:
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Replace `path` with `data`, atomically and durably. Raises `OSError`."""
-    fresh = path.with_name(f"{path.name}.new")
+    temporary = path.with_name(f"{path.name}.new")
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     try:
-        fd = os.open(fresh, flags, mode)
+        fd = os.open(temporary, flags, mode)
     except FileExistsError:  # left by a crash, possibly with another mode
-        fresh.unlink(missing_ok=True)
-        fd = os.open(fresh, flags, mode)
+        temporary.unlink(missing_ok=True)
+        fd = os.open(temporary, flags, mode)
     try:
         left = memoryview(data)
         while left:
@@ -181,7 +180,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
-    os.replace(fresh, path)
+    os.replace(temporary, path)
     sync_path(path.parent)
 
 

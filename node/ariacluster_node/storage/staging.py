@@ -10,13 +10,22 @@ from typing import TypeVar
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.storage import partial_downloads
-from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, explained
+from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, as_unavailable
 from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
-from ariacluster_node.storage.partial_downloads import PartialWriter
+from ariacluster_node.storage.partial_downloads import SUFFIX, PartialWriter
 from ariacluster_node.storage.published_files import FileList, delete_published
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.receipts import ReceiptBatches
 from ariacluster_node.storage.safe_paths import DATA, list_tree, remove, sync_path
+
+_DISCARDED = "gone"
+"""Name of the data folder while it is being removed."""
+
+_HEAD_BYTES = 512
+"""Enough to recognize a web page."""
+
+T = TypeVar("T")
+W = TypeVar("W", OpenRequest, str)
 
 
 class TaskLocks:
@@ -24,43 +33,33 @@ class TaskLocks:
 
     def __init__(self) -> None:
         self._taken: set[str] = set()
-        self._free = threading.Condition()
+        self._released = threading.Condition()
 
     @contextmanager
     def of(self, task_ids: Collection[str]) -> Iterator[None]:
         """Hold the locks of these tasks."""
         wanted = set(task_ids)
-        with self._free:
-            self._free.wait_for(lambda: self._taken.isdisjoint(wanted))
+        with self._released:
+            self._released.wait_for(lambda: self._taken.isdisjoint(wanted))
             self._taken |= wanted
         try:
             yield
         finally:
-            with self._free:
+            with self._released:
                 self._taken -= wanted
-                self._free.notify_all()
-
-
-_DISCARDED = "gone"
-"""Name of the data folder while it is being removed."""
-
-
-_HEAD_BYTES = 512
-"""Enough to recognize a web page."""
-
-
-T = TypeVar("T")
-W = TypeVar("W", OpenRequest, str)
+                self._released.notify_all()
 
 
 class LocalDownloadStorage:
-    """Implement `DownloadStorage`. `memory`: see `DownloadFolder`. `published`: the list of published files, if one is kept."""
+    """Implement `DownloadStorage`. `saved_file`: see `DownloadFolder`. `published`: the list of published files, if any."""
 
-    def __init__(self, root: Path, node_id: str, memory: Path | None = None, published: FileList | None = None) -> None:
+    def __init__(
+        self, root: Path, node_id: str, saved_file: Path | None = None, published: FileList | None = None
+    ) -> None:
         self.root = root.absolute()
-        self._folder = DownloadFolder(self.root, node_id, memory)
+        self._folder = DownloadFolder(self.root, node_id, saved_file)
         self._published = published
-        self._arrivals: dict[str, PartialWriter] = {}
+        self._writers: dict[str, PartialWriter] = {}
         self._task_locks = TaskLocks()
         self._receipts = ReceiptBatches(self._folder.staging)
         self._publisher = Publisher(self._folder, self._receipts, published)
@@ -76,7 +75,7 @@ class LocalDownloadStorage:
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
         ids = [request.task_id for request in requests]
-        return await self._each(
+        return await self._for_each(
             requests, ids, "storage.cannot_prepare", lambda one: self._open(one.task_id, one.discard_existing)
         )
 
@@ -84,37 +83,41 @@ class LocalDownloadStorage:
         return await _in_thread("storage.cannot_read", lambda: self._partial(task_id))
 
     async def completed_bytes(self, task_id: str) -> int:
-        return await _in_thread("storage.cannot_read", lambda: partial_downloads.completed_bytes(self._there(task_id)))
+        return await _in_thread(
+            "storage.cannot_read", lambda: partial_downloads.completed_bytes(self._existing_data(task_id))
+        )
 
     async def current_file_name(self, task_id: str) -> str | None:
-        return await _in_thread("storage.cannot_read", lambda: partial_downloads.single(self._folder.data_of(task_id)))
+        return await _in_thread(
+            "storage.cannot_read", lambda: partial_downloads.resumable_name(self._folder.data_of(task_id))
+        )
 
     async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
         return await _in_thread(
-            "storage.cannot_read", lambda: partial_downloads.read(self._there(task_id), file, offset, length)
+            "storage.cannot_read", lambda: partial_downloads.read(self._existing_data(task_id), file, offset, length)
         )
 
     async def read_heads(self, task_ids: Sequence[str]) -> dict[str, bytes]:
         return await asyncio.to_thread(lambda: {task_id: self._head(task_id) for task_id in task_ids})
 
     async def begin_receiving(self, task_id: str, partial: Partial) -> None:
-        await asyncio.to_thread(partial_downloads.check, partial)
-        [error] = await self._each(
+        await asyncio.to_thread(partial_downloads.check_listing, partial)
+        [error] = await self._for_each(
             [task_id], [task_id], "storage.cannot_prepare", lambda _: self._receive(task_id, partial)
         )
         if error:
             raise error
 
     async def write(self, task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        arriving = self._arriving(task_id)
-        await _in_thread("storage.cannot_write", lambda: arriving.write(file, offset, data))
+        writer = self._writer_of(task_id)
+        await _in_thread("storage.cannot_write", lambda: writer.write(file, offset, data))
 
     async def finish_receiving(self, task_id: str, partial: Partial) -> None:
-        arriving = self._arriving(task_id)
+        writer = self._writer_of(task_id)
         # Outside the lock, because syncing can take long.
-        await _in_thread("storage.cannot_write", lambda: arriving.finish(partial))
-        if self._arrivals.get(task_id) is arriving:
-            del self._arrivals[task_id]
+        await _in_thread("storage.cannot_write", lambda: writer.finish(partial))
+        if self._writers.get(task_id) is writer:
+            del self._writers[task_id]
 
     async def sync(self, request: PublishRequest) -> None:
         try:
@@ -136,10 +139,12 @@ class LocalDownloadStorage:
             self._discard(task_id)
             gone.append(task_id)
 
-        return await self._each(task_ids, task_ids, "storage.cannot_delete", discard, lambda: self._receipts.gone(gone))
+        return await self._for_each(
+            task_ids, task_ids, "storage.cannot_delete", discard, lambda: self._receipts.note_removed(gone)
+        )
 
     async def delete_files(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        return await self._each(task_ids, task_ids, "storage.cannot_delete", self._delete_files)
+        return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._delete_files)
 
     async def problem(self) -> str:
         return await asyncio.to_thread(self._folder.problem)
@@ -151,33 +156,33 @@ class LocalDownloadStorage:
         except (OSError, Unavailable):
             return ()
 
-    async def is_away(self) -> bool:
+    async def is_missing(self) -> bool:
         """Return whether the folder is missing or was replaced. False if that can't be determined."""
         try:
             return self._folder.marker is not None and bool(await asyncio.to_thread(self._folder.marker.problem))
         except (OSError, Unavailable):
             return False
 
-    async def _free(self, task_id: str) -> None:
+    async def _stop_writers(self, task_id: str) -> None:
         """Stop transfers and copies. Runs outside the lock, because they may be syncing."""
-        if task_id in self._arrivals or self._publisher.is_copying(task_id):
+        if task_id in self._writers or self._publisher.is_copying(task_id):
             await asyncio.to_thread(self._end_writing, task_id)
 
-    async def _each(
+    async def _for_each(
         self,
         jobs: Sequence[W],
         task_ids: Sequence[str],
         error_code: str,
         do: Callable[[W], T],
-        at_last: Callable[[], None] = lambda: None,
+        finish: Callable[[], None] = lambda: None,
     ) -> list[T | Unavailable]:
-        """Run the function for each item in one thread, and then `at_last`."""
+        """Run the function for each item in one thread, and then `finish`."""
         for task_id in task_ids:
-            await self._free(task_id)
+            await self._stop_writers(task_id)
 
         def run_one(task_id: str, job: W) -> T | Unavailable:
             try:
-                with explained(error_code):
+                with as_unavailable(error_code):
                     return do(job)
             except Unavailable as error:
                 return error
@@ -186,7 +191,7 @@ class LocalDownloadStorage:
             with self._task_locks.of(task_ids):
                 self._folder.has_staging()  # refuses while the disk is not mounted: its files would count as deleted
                 results = list(map(run_one, task_ids, jobs))
-                at_last()
+                finish()
             return results
 
         try:
@@ -214,7 +219,7 @@ class LocalDownloadStorage:
         self._end_writing(task_id)
         if discard_existing or self._publisher.has_lost_data(task_id) or self._receipts.get(task_id):
             self._discard(task_id)
-        self._receipts.strike(task_id)
+        self._receipts.invalidate(task_id)
         self._publisher.forget(task_id)
         self._publisher.remove_leftovers(task_id)
         remove(folder / partial_downloads.INCOMING)  # left by an unfinished transfer
@@ -222,12 +227,12 @@ class LocalDownloadStorage:
         self._folder.make_staging()
         for path in (folder, data):  # not the parents: their disk may have been unmounted
             path.mkdir(exist_ok=True)
-        _drop_what_cannot_resume(data)
+        _remove_unresumable_files(data)
         return data
 
     def _create_folder(self, task_id: str, folder: Path) -> bool:
         """Create the task's folder if it has none. This is the usual case and needs no further checks."""
-        if self._receipts.names(task_id):
+        if self._receipts.is_stored(task_id):
             return False
         try:
             os.mkdir(folder)
@@ -238,13 +243,13 @@ class LocalDownloadStorage:
 
     def _partial(self, task_id: str) -> Partial | None:
         data = self._folder.data_of(task_id)
-        return partial_downloads.offered(data) if data else None
+        return partial_downloads.describe(data) if data else None
 
     def _head(self, task_id: str) -> bytes:
         """Return the first bytes of a single file. Empty if there are several, or if it is unreadable."""
         try:
             data = self._folder.data_of(task_id)
-            found = [entry for entry in os.scandir(data) if not entry.name.endswith(".aria2")] if data else []
+            found = [entry for entry in os.scandir(data) if not entry.name.endswith(SUFFIX)] if data else []
             if len(found) != 1 or not found[0].is_file(follow_symlinks=False):
                 return b""
             with open(found[0].path, "rb") as file:
@@ -252,7 +257,7 @@ class LocalDownloadStorage:
         except (OSError, Unavailable):
             return b""
 
-    def _there(self, task_id: str) -> Path:
+    def _existing_data(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)
         if data is None:
             raise Unavailable("storage.no_files", id=task_id, folder=self.root)
@@ -261,19 +266,19 @@ class LocalDownloadStorage:
     def _receive(self, task_id: str, partial: Partial) -> None:
         self._folder.data_of(task_id)  # rejects symlinks
         self._discard(task_id)
-        self._receipts.strike(task_id)
+        self._receipts.invalidate(task_id)
         folder = self._folder.of_task(task_id)
         self._folder.make_staging()
         folder.mkdir(exist_ok=True)
         (folder / DATA).mkdir()
-        arriving = PartialWriter(folder, folder / DATA, partial)
-        arriving.make()
-        self._arrivals[task_id] = arriving
+        writer = PartialWriter(folder, folder / DATA, partial)
+        writer.create_files()
+        self._writers[task_id] = writer
 
-    def _arriving(self, task_id: str) -> PartialWriter:
-        if task_id not in self._arrivals:
+    def _writer_of(self, task_id: str) -> PartialWriter:
+        if task_id not in self._writers:
             raise Unavailable("storage.not_receiving", id=task_id)
-        return self._arrivals[task_id]
+        return self._writers[task_id]
 
     def _publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         with self._task_locks.of([request.task_id for request in requests]):
@@ -281,8 +286,8 @@ class LocalDownloadStorage:
 
     def _end_writing(self, task_id: str) -> None:
         """Wait for cancelled writes before the folder is used. Call it again under the lock, for writes that just started."""
-        if arriving := self._arrivals.pop(task_id, None):
-            arriving.end()
+        if writer := self._writers.pop(task_id, None):
+            writer.end()
         self._publisher.end_copy(task_id)
 
     def _delete_files(self, task_id: str) -> None:
@@ -318,15 +323,15 @@ def _remove_if_empty(folder: Path, data: Path) -> bool:
     return True
 
 
-def _drop_what_cannot_resume(data: Path) -> None:
+def _remove_unresumable_files(data: Path) -> None:
     """Remove files without a valid control file.
 
     aria2 would treat holes as data and complete a corrupt file, or fail on a control file that a full disk has
     truncated.
     """
     found = list(list_tree(data))
-    offered = partial_downloads.offered(data) if found else None
-    kept = {data / file.path for file in offered.files} if offered else set()
+    partial = partial_downloads.describe(data) if found else None
+    kept = {data / file.path for file in partial.files} if partial else set()
     for entry in reversed(found):  # children before their folders
         path = Path(entry.path)
         if path not in kept and not (path.is_dir() and any(path.iterdir())):
@@ -337,7 +342,7 @@ async def _in_thread(error_code: str, work: Callable[[], T]) -> T:
     """Run the function in a thread, and convert system errors to `Unavailable`."""
 
     def run() -> T:
-        with explained(error_code):
+        with as_unavailable(error_code):
             return work()
 
     return await asyncio.to_thread(run)

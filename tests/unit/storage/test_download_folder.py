@@ -64,7 +64,7 @@ async def test_nothing_is_created_or_lost_while_the_disk_is_unmounted(
     problem = await folders.problem()
     assert f"{machine.root} is not the folder it was. Is its disk mounted?" in to_text(problem)
     assert str(machine.memory()) in problem
-    assert await folders.is_away()
+    assert await folders.is_missing()
     for attempt in (
         folders.list_staging(),
         folders.open(A, discard_existing=False),
@@ -123,7 +123,7 @@ async def test_damaged_marker_record_is_explained(machine: Machine) -> None:
     machine.memory().write_text("{")
     folders = machine.start()
     assert f"{machine.memory()} is damaged" in to_text(await folders.problem())
-    assert not await folders.is_away()
+    assert not await folders.is_missing()
     assert not machine.root.exists()
 
 
@@ -132,7 +132,7 @@ async def test_unreadable_folder_is_not_reported_as_replaced(machine: Machine, m
     assert await folders.problem() == ""
     monkeypatch.setattr(os, "lstat", refuse(errno.EACCES))  # simulated, because root is never denied
     assert "cannot be used: Permission denied" in to_text(await folders.problem())
-    assert not await folders.is_away()
+    assert not await folders.is_missing()
 
 
 async def test_read_only_disk_is_reported(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

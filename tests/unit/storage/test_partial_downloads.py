@@ -52,24 +52,24 @@ async def fill(folders: LocalDownloadStorage, partial: Partial, control: bytes =
 
 
 def test_control_file_gives_length_and_downloaded_ranges() -> None:
-    assert partial_downloads.needed(control_file(4 * MIB)) == (4 * MIB, 0)
-    assert partial_downloads.needed(CONTROL) == (4 * MIB, MIB + 3 * 16384)
-    assert partial_downloads.needed(control_file(4 * MIB + 1, have=(0, 4))) == (4 * MIB + 1, 4 * MIB + 1)
-    assert partial_downloads.needed(control_file(20_000, have=(), under_way={0: 2})) == (20_000, 20_000)
+    assert partial_downloads.read_lengths(control_file(4 * MIB)) == (4 * MIB, 0)
+    assert partial_downloads.read_lengths(CONTROL) == (4 * MIB, MIB + 3 * 16384)
+    assert partial_downloads.read_lengths(control_file(4 * MIB + 1, have=(0, 4))) == (4 * MIB + 1, 4 * MIB + 1)
+    assert partial_downloads.read_lengths(control_file(20_000, have=(), under_way={0: 2})) == (20_000, 20_000)
 
 
 @given(st.integers(0, len(CONTROL) - 1))
 def test_truncated_control_file_is_refused(length: int) -> None:
     with pytest.raises(Unavailable, match="starts over"):
-        partial_downloads.needed(CONTROL[:length])
+        partial_downloads.read_lengths(CONTROL[:length])
 
 
 @given(st.binary(max_size=200))
 def test_garbage_is_refused_with_a_message(data: bytes) -> None:
     with pytest.raises(Unavailable, match="not usable"):
-        partial_downloads.needed(b"\xff" + data)
+        partial_downloads.read_lengths(b"\xff" + data)
     with suppress(Unavailable):  # no other exception is allowed
-        partial_downloads.needed(b"\0\1\0\0\0\0\0\0\0\0" + data)
+        partial_downloads.read_lengths(b"\0\1\0\0\0\0\0\0\0\0" + data)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_garbage_is_refused_with_a_message(data: bytes) -> None:
 )
 def test_inconsistent_control_file_is_refused(bad: bytes, why: str) -> None:
     with pytest.raises(Unavailable, match=why):
-        partial_downloads.needed(bad)
+        partial_downloads.read_lengths(bad)
 
 
 # --- sending -----------------------------------------------------------------------------------------------------
@@ -308,7 +308,7 @@ def test_received_ranges_are_tracked_exactly(parts: list[list[int]]) -> None:
     came: set[int] = set()
     for start, end in parts:
         if start < end:
-            partial_downloads._note(spans, start, end)
+            partial_downloads._add_span(spans, start, end)
             came |= set(range(start, end))
     assert {n for start, end in spans for n in range(start, end)} == came
     assert all(before[1] < after[0] for before, after in pairwise(spans))
