@@ -248,11 +248,11 @@ async def test_seeded_files_also_stay_in_staging(bench: Bench) -> None:
 
 async def test_finished_download_is_remembered_until_the_request_changes(bench: Bench) -> None:
     await bench.put(A, "film.mkv", b"123")
-    assert (await bench.folders.list_staging())[A].whole == 0
+    assert (await bench.folders.list_staging())[A].content_hash is None
     await bench.folders.sync(PublishRequest(A, 1, "", 7))
-    assert (await bench.folders.list_staging())[A].whole == 7
+    assert (await bench.folders.list_staging())[A].content_hash == 7
     await bench.folders.open(A, discard_existing=False)
-    assert (await bench.folders.list_staging())[A].whole == 0
+    assert (await bench.folders.list_staging())[A].content_hash is None
 
 
 async def test_publishing_nothing_is_reported(bench: Bench) -> None:

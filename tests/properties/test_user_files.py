@@ -354,7 +354,7 @@ class World:
             for task_id, staged in (await node.folders.list_staging()).items():
                 over = (TaskState.COMPLETED, TaskState.CANCELED)
                 row = self.truth.tasks.get(task_id)
-                assert row is None or row.state in over or not staged.whole, "a whole file is not published"
+                assert row is None or row.state in over or staged.content_hash is None, "a whole file is not published"
             assert not self.truth.deletions_on(node.id), "files of removed tasks are still there"
 
 

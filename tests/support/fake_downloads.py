@@ -26,7 +26,7 @@ class FakeDownloadStorage:
         self.staging: dict[str, dict[str, bytes]] = {}
         self.published: dict[str, bytes] = {}
         self.receipts: dict[str, Receipt] = {}
-        self.whole: dict[str, int] = {}
+        self.content_hashes: dict[str, int | None] = {}
         self.refusal = ""
         self.folder_problem = ""
         self.disk = asyncio.Event()
@@ -40,7 +40,7 @@ class FakeDownloadStorage:
 
     async def list_staging(self) -> dict[str, StagingFolder]:
         return {
-            task_id: StagingFolder(self.receipts.get(task_id), whole=self.whole.get(task_id, 0))
+            task_id: StagingFolder(self.receipts.get(task_id), content_hash=self.content_hashes.get(task_id))
             for task_id in sorted(self.staging)
         }
 
@@ -112,13 +112,15 @@ class FakeDownloadStorage:
 
     async def sync(self, request: PublishRequest) -> None:
         if request.task_id in self.staging and request.task_id not in self.receipts:
-            self.whole[request.task_id] = request.content
+            self.content_hashes[request.task_id] = request.content_hash
         self._refuse()
         await self.disk.wait()
 
-    async def _publish(self, task_id: str, attempt: int, dir: str, content: int, seeding: bool, name: str) -> Receipt:
+    async def _publish(
+        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str
+    ) -> Receipt:
         if any(not path.endswith(".aria2") for path in self.staging.get(task_id, {})):
-            self.whole[task_id] = content
+            self.content_hashes[task_id] = content_hash
         self._refuse()
         known = self.receipts.get(task_id)
         if known and known.attempt != attempt:
@@ -139,7 +141,7 @@ class FakeDownloadStorage:
             for path in sorted(path for path in staged if path == top or path.startswith(f"{top}/")):
                 self.published[target + path[len(top) :]] = data = staged[path] if seeding else staged.pop(path)
                 entries.append(FileEntry(path=target + path[len(top) :], length=len(data)))
-        self.whole.pop(task_id, None)
+        self.content_hashes.pop(task_id, None)
         self._moved[task_id] = {entry.path: self.published[entry.path] for entry in entries}
         self._listed[task_id] = self._moved[task_id]
         total = sum(entry.length for entry in entries)
@@ -176,7 +178,7 @@ class FakeDownloadStorage:
 
     def _forget(self, task_id: str) -> None:
         self.receipts.pop(task_id, None)
-        self.whole.pop(task_id, None)
+        self.content_hashes.pop(task_id, None)
         self._moved.pop(task_id, None)
 
     def _free(self, target: str) -> str:

@@ -22,17 +22,24 @@ class StagingFolder(NamedTuple):
     """A task's staging folder on this node.
 
     `is_rejected`: the receipt cannot complete the task, because the cluster refused it or the published files have
-    changed. `whole`: the download is complete but not published; the value is `content_hash` of its spec, 0 if it is
-    incomplete.
+    changed. `content_hash`: set while the download is complete but not published. It identifies what was requested
+    (`reconcile.content_hash`), so that the files are not published if the task has been edited since.
     """
 
     receipt: Receipt | None
     is_rejected: bool = False
-    whole: int = 0
+    content_hash: int | None = None
+
+
+class OpenRequest(NamedTuple):
+    """The staging folder to open, see `DownloadStorage.open`."""
+
+    task_id: str
+    discard_existing: bool
 
 
 class PartialFile(msgspec.Struct, frozen=True, gc=False):
-    """One file: path below the data folder of the task, length, and the segments (offset, length) that are not holes."""
+    """One file of a partial download: its path in the task's data folder, its size, and the segments (offset, length) that are not holes."""
 
     path: str
     size: int
@@ -45,7 +52,7 @@ class PartialFile(msgspec.Struct, frozen=True, gc=False):
 
 
 class Partial(msgspec.Struct, frozen=True, kw_only=True):
-    """All files, with aria2's control files last: without them the rest must not be resumed."""
+    """The files of a partial download. aria2's control files come last, so that it never resumes from an incomplete transfer."""
 
     files: tuple[PartialFile, ...]
 
@@ -55,22 +62,15 @@ class Partial(msgspec.Struct, frozen=True, kw_only=True):
         return sum(file.length for file in self.files)
 
 
-class OpenRequest(NamedTuple):
-    """The staging folder to open, see `DownloadStorage.open`."""
-
-    task_id: str
-    discard_existing: bool
-
-
 class PublishRequest(NamedTuple):
-    """A completed download to publish, see `DownloadStorage.publish_all`. `content`: digest of what was requested, see
-    `StagingFolder.whole`. `seeding`: aria2 still reads the files, so they must stay in the staging folder, too.
-    `name`: for a download that is one file; empty: as in the staging folder."""
+    """A completed download to publish, see `DownloadStorage.publish_all`. `content_hash`: see `StagingFolder`.
+    `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the final name of a
+    download that is one file; empty to keep the one that it has."""
 
     task_id: str
     attempt: int
     dir: str
-    content: int = 0
+    content_hash: int | None = None
     seeding: bool = False
     name: str = ""
 

@@ -46,7 +46,7 @@ _LINKS = "twin"
 """Folder with hard links to the data. They are published while aria2 seeds the originals."""
 
 _COMPLETE = "whole"
-"""File that marks a download as complete and records what was requested (`StagingFolder.whole`).
+"""File that marks a download as complete and records what was requested (`StagingFolder.content_hash`).
 
 Until the data is synced, it also has the boot id and is valid only until the next reboot.
 """
@@ -142,7 +142,7 @@ class Publisher:
     def inspect(self, task_id: str) -> StagingFolder:
         """Return how far the task is published."""
         receipt = self._receipt(task_id)
-        return StagingFolder(receipt, whole=0 if receipt else self._content(task_id))
+        return StagingFolder(receipt, content_hash=None if receipt else self._content_hash(task_id))
 
     def is_intact(self, task_id: str) -> bool:
         publication = self._receipts.get(task_id) if self._folder.data_of(task_id) else None
@@ -199,21 +199,21 @@ class Publisher:
         self._warned.discard(task_id)
         return publication.receipt if publication else None
 
-    def _content(self, task_id: str) -> int:
-        """Return the content id of a complete but unpublished download; 0 if it is incomplete."""
+    def _content_hash(self, task_id: str) -> int | None:
+        """Return the hash of a complete but unpublished download; None if it is incomplete."""
         try:
             content, boot = (self._folder.of_task(task_id) / _COMPLETE).read_text().split(" ")
-            return int(content) if boot in ("", _boot_id()) else 0
+            return (int(content) or None) if boot in ("", _boot_id()) else None
         except (OSError, ValueError):
             publication = self._receipts.get(task_id)  # left by an unfinished publication
-            return publication.content if publication else 0
+            return (publication.content or None) if publication else None
 
     def _mark_complete(self, request: PublishRequest, boot: str) -> None:
         mark = self._folder.of_task(request.task_id) / _COMPLETE
         if boot:
-            mark.write_text(f"{request.content} {boot}")
+            mark.write_text(f"{request.content_hash or 0} {boot}")
         else:
-            write_durably(mark, f"{request.content} ".encode())
+            write_durably(mark, f"{request.content_hash or 0} ".encode())
 
     def _new_copy(self, task_id: str) -> CrossDeviceCopy:
         return CrossDeviceCopy(
@@ -384,7 +384,7 @@ def _plan_publication(
         moves=moves,
         result=result,
         times=times,
-        content=request.content,
+        content=request.content_hash or 0,
         linked=request.seeding,
         unlisted=tuple(file_entries[MAX_FILES:]),
     )

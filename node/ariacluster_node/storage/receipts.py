@@ -35,8 +35,8 @@ class Publication(msgspec.Struct, frozen=True, kw_only=True):
     """Content of a receipt.
 
     `made`: folders created for `dir`, relative to the root. `times`: modification times (ns). `content`: see
-    `StagingFolder.whole`. `linked`: the files are hard links, because aria2 seeds the originals. `unlisted`: files that
-    don't fit into `result`.
+    `StagingFolder.content_hash`; 0 stands for None on the disk. `linked`: the files are hard links, because aria2 seeds the
+    originals. `unlisted`: files that don't fit into `result`.
     """
 
     v: int = 1

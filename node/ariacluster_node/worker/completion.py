@@ -144,7 +144,7 @@ class Completion:
         if download is not None and download.total <= SMALL_FILE and is_one_file(task.spec):
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
-            self._staging.entries[task.id] = StagingFolder(None, whole=content_hash(task.spec))
+            self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
         return self._checks.result(CheckKind.DISK, task) is not None
 
     def _postpone(self, task: Task, reason: str) -> list[Command]:

@@ -25,7 +25,7 @@ MAX_DELETIONS = 500
 def content_hash(spec: TaskSpec) -> int:
     """Return a hash of the fields that decide which files the same links produce."""
     request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items())))
-    return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1
+    return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1  # on the disk, 0 stands for no hash
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
@@ -292,4 +292,4 @@ def _report_published(folder: StagingFolder | None, task: Task) -> ReportComplet
 def _publish_complete(folder: StagingFolder | None, task: Task) -> PublishFiles | None:
     """Return the action that publishes a complete download, whatever happened to its attempt, unless the task now asks
     for other files."""
-    return PublishFiles(task) if folder is not None and folder.whole == content_hash(task.spec) else None
+    return PublishFiles(task) if folder is not None and folder.content_hash == content_hash(task.spec) else None

@@ -337,7 +337,9 @@ class Worker:
         self._runner.keep_only({task.id for task in rows})
         tasks = self._replica.table.tasks
         whole = [
-            tasks[task_id] for task_id, folder in self._staging.entries.items() if folder.whole and task_id in tasks
+            tasks[task_id]
+            for task_id, folder in self._staging.entries.items()
+            if folder.content_hash is not None and task_id in tasks
         ]
         self._checks.keep_only({(task.id, task.attempt) for task in (*rows, *whole)})
 

@@ -130,7 +130,7 @@ async def test_copy_needs_free_space(root: Path, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("ariacluster_node.storage.publisher._sync_files", lambda _: None)
     with pytest.raises(Unavailable, match="has no room"):
         await folders.sync(WORK)
-    assert (await folders.list_staging())[A].whole == 7
+    assert (await folders.list_staging())[A].content_hash == 7
 
 
 async def test_removing_a_task_cancels_its_copy(root: Path, disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,9 +157,11 @@ async def test_completion_marker_survives_a_reboot_only_if_data_was_synced(
     if boot:
         known = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         note.write_text(f"7 {known if boot == 'the same' else 'x'}")
-    assert (await LocalDownloadStorage(tmp_path, NODE).list_staging())[A].whole == (0 if boot == "another" else 7)
+    assert (await LocalDownloadStorage(tmp_path, NODE).list_staging())[A].content_hash == (
+        None if boot == "another" else 7
+    )
     await folders.open(A, discard_existing=False)
-    assert (await folders.list_staging())[A].whole == 0, "the request has changed"
+    assert (await folders.list_staging())[A].content_hash is None, "the request has changed"
     assert below(tmp_path) == {}
 
 
@@ -168,4 +170,4 @@ async def test_download_without_files_is_not_complete(tmp_path: Path) -> None:
     await folders.open(A, discard_existing=True)
     with pytest.raises(Unavailable, match="no file"):
         await publish(folders, A, 1, "")
-    assert (await folders.list_staging())[A].whole == 0
+    assert (await folders.list_staging())[A].content_hash is None

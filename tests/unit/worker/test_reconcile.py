@@ -280,7 +280,7 @@ def test_torrent_is_published_before_seeding(task: Task | None, staged: StagingF
 @pytest.mark.parametrize("node", ["a", "b"])
 def test_complete_download_is_published_regardless_of_its_attempt(state: TaskState, node: str) -> None:
     task = row(state, 3, node)
-    whole = StagingFolder(None, whole=content_hash(task.spec))
+    whole = StagingFolder(None, content_hash=content_hash(task.spec))
     assert planned(task, staged=whole) == [PublishFiles(task)]
     other = msgspec.structs.replace(task, spec=msgspec.structs.replace(task.spec, checksum="sha-256=00"))
     assert PublishFiles(other) not in planned(other, staged=whole), "the request has changed"

@@ -1205,7 +1205,7 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
     async with working(node):
         await downloading(site, node)
         whole(node, A, data=b"x" * (completion.SMALL_FILE + 1))
-        await until(lambda: A in node.storage.whole)
+        await until(lambda: A in node.storage.content_hashes)
         if word == "pause":
             await site.commit(Pause(A))
         elif word == "move":
@@ -1230,7 +1230,7 @@ async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monk
 
         async def refused(requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
             for request in requests:
-                node.storage.whole[request.task_id] = request.content
+                node.storage.content_hashes[request.task_id] = request.content_hash
             return [Unavailable("The folder may not be written.") for _ in requests]
 
         node.storage.publish_all = refused  # type: ignore[method-assign]
