@@ -131,9 +131,9 @@ class CopyScheduler:
 class CopyAudit:
     """Reports the files that were deleted from this node's disk although their task asks for a number of copies."""
 
-    def __init__(self, replica: Replica, store: PublishedFiles, folders: DownloadStorage) -> None:
+    def __init__(self, replica: Replica, published_files: PublishedFiles, folders: DownloadStorage) -> None:
         self._replica = replica
-        self._store = store
+        self._published_files = published_files
         self._folders = folders
         self._errors = TaskErrors(replica)
 
@@ -158,7 +158,7 @@ class CopyAudit:
         for location in task.locations:
             if location.node != self._replica.node_id:
                 continue
-            files = await self._store.files_of(location.key)
+            files = await self._published_files.files_of(location.key)
             # While the disk is not mounted, all files are missing.
             if any(file.available < file.length for file in files) and not await self._folders.problem():
                 log.warning("copy lost", task=task_id)

@@ -13,19 +13,17 @@ from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesR
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.files.zip_archive import FileToZip, zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import FileToZip, PublishedFile
-from ariacluster_node.storage.published_files import LocalFile, PublishedFiles
+from ariacluster_node.storage.interface import PublishedFile
+from ariacluster_node.storage.published_files import BLOCK_BYTES, LocalFile, PublishedFiles
 from ariacluster_node.system.response_budget import fitting
 
 T = TypeVar("T")
 
 WITH_FILES = (TaskState.DOWNLOADING, TaskState.COMPLETED)
-
-BLOCK_BYTES = 256 * 1024
-"""Bytes read at a time. Each reader has one block in memory."""
 
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""
@@ -73,13 +71,13 @@ class TaskFiles:
         replica: Replica,
         cluster_status: ClusterStatus,
         downloader: Downloader,
-        store: PublishedFiles,
+        published_files: PublishedFiles,
         peers: PeerClient,
     ) -> None:
         self._replica = replica
         self._cluster_status = cluster_status
         self._downloader = downloader
-        self._store = store
+        self._published_files = published_files
         self._peers = peers
 
     async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
@@ -143,7 +141,7 @@ class TaskFiles:
         etag = f"{task.id}-{task.attempt}"
         if task.state is TaskState.COMPLETED:
             published = await self._published_file(task, index)
-            file = await self._store.open(published.path)
+            file = await self._published_files.open(published.path)
             if (file.length, file.modified) != (published.length, published.modified):
                 etag = f"{file.length:x}-{file.modified:x}"
             name, changed = published.path.rsplit("/", 1)[-1], not file.is_unchanged(published)
@@ -152,7 +150,7 @@ class TaskFiles:
         name = entry.path.rsplit("/", 1)[-1]
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
-        file = await self._store.open_partial(task.id, entry.name)
+        file = await self._published_files.open_partial(task.id, entry.name)
 
         async def wait_for(offset: int) -> int:
             return await self._wait_for(task, entry, offset)
@@ -167,7 +165,7 @@ class TaskFiles:
         if unknown := set(indexes or [1]) - {file.index for file in files}:
             raise NotFound("file_error.number", name=name_of(task), index=min(unknown), count=len(files), field="files")
         chosen = [FileToZip(file.path, file.name) for file in files if not indexes or file.index in indexes]
-        length, blocks = await self._store.zip(chosen)
+        length, blocks = await zip_files(self._published_files.root, chosen)
         return ArchiveContent(archive_name(task), length, blocks)
 
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
@@ -184,16 +182,18 @@ class TaskFiles:
         if holder is None:
             return []
         if holder.location.node == holder.member.id:
-            return await self._store.files_of(holder.location.key)
+            return await self._published_files.files_of(holder.location.key)
         result = result_at(task, holder.location)
         if len(result.files) < result.file_count:  # only their own node has the whole list
             return []
-        return await self._store.shared_files(holder.location.node, result.files)
+        return await self._published_files.shared_files(holder.location.node, result.files)
 
     async def _published_file(self, task: Task, index: int) -> PublishedFile:
         """Find one file without listing all: a torrent may have thousands."""
         for location in locations_of(task):
-            if location.node == self._replica.node_id and (file := await self._store.file_of(location.key, index)):
+            if location.node == self._replica.node_id and (
+                file := await self._published_files.file_of(location.key, index)
+            ):
                 return file
         return _numbered(task, await self._published(task), index)
 

@@ -39,7 +39,8 @@ class OpenRequest(NamedTuple):
 
 
 class PartialFile(msgspec.Struct, frozen=True, gc=False):
-    """One file of a partial download: its path in the task's data folder, its size, and the segments (offset, length) that are not holes."""
+    """One file of a partial download: its path in the task's data folder, its size, and the segments (offset, length)
+    that are not holes."""
 
     path: str
     size: int
@@ -52,7 +53,7 @@ class PartialFile(msgspec.Struct, frozen=True, gc=False):
 
 
 class Partial(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a partial download. aria2's control files come last, so that it never resumes from an incomplete transfer."""
+    """The files of a partial download. aria2's control files come last, so that an incomplete transfer is never resumed."""
 
     files: tuple[PartialFile, ...]
 
@@ -85,13 +86,6 @@ class PublishedFile(NamedTuple):
     modified: int
     dir: str = ""
     available: int = 0
-
-
-class FileToZip(NamedTuple):
-    """`path` relative to the download folder, `name` inside the archive."""
-
-    path: str
-    name: str
 
 
 class DownloadStorage(Protocol):

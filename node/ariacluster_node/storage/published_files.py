@@ -1,8 +1,8 @@
-"""The files that tasks published on this node: a list of them in SQLite, and safe reading.
+"""The files that tasks published on this node: list them in SQLite, read and delete them.
 
 A node deletes only files in its own list, and serves no others unless it shares its folder. The replicated table also names
-files, but other nodes wrote that. The list has each file's length and time, so that a file that the user has replaced
-since is recognized.
+files, but any node can write to it, so it could name any of the user's files. The list has each file's length and time, so
+that the node recognizes a file that the user has replaced since.
 """
 
 import asyncio
@@ -11,22 +11,22 @@ import hashlib
 import os
 import sqlite3
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from ariacluster.domain.errors import NotFound, Unavailable
-from ariacluster.domain.file_names import STAGING, portable_paths
+from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import FileEntry
-from ariacluster_node.storage.interface import FileToZip, PublishedFile
+from ariacluster_node.storage.interface import PublishedFile
 from ariacluster_node.storage.safe_paths import DATA, is_unchanged, open_parent, open_regular, sync_path
 
 T = TypeVar("T")
 
 BLOCK_BYTES = 256 * 1024
-"""Bytes of an archive that are read at a time."""
+"""Bytes that are read at a time. Each reader has one block in memory."""
 
 HASHED_BYTES = 32 * BLOCK_BYTES
 """Bytes that are hashed in one step, which cannot be cancelled."""
@@ -143,9 +143,9 @@ class LocalFile:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._found = found = os.fstat(descriptor)
-        self.length = found.st_size
-        self.modified = found.st_mtime_ns
+        self._status = status = os.fstat(descriptor)
+        self.length = status.st_size
+        self.modified = status.st_mtime_ns
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes, fewer only at the end of the file. `Unavailable` if the disk fails."""
@@ -164,12 +164,12 @@ class LocalFile:
                 hashed.update(os.pread(self._descriptor, min(BLOCK_BYTES, end - at), at))
 
         for start in range(offset, end, HASHED_BYTES):
-            await _in_thread(partial(add, start))
+            await read_in_thread(partial(add, start))
         return hashed.hexdigest()
 
     def is_unchanged(self, published: PublishedFile) -> bool:
         """Return whether length and time are still those of its publication."""
-        return is_unchanged(self._found, published.length, published.modified)
+        return is_unchanged(self._status, published.length, published.modified)
 
     def close(self) -> None:
         os.close(self._descriptor)
@@ -183,23 +183,23 @@ class PublishedFiles:
     """
 
     def __init__(self, root: Path, node_id: str, files: FileList) -> None:
-        self._root = root.absolute()
-        self._staging = self._root / STAGING / node_id
+        self.root = root.absolute()
+        self._staging = self.root / STAGING / node_id
         self._files = files
 
     async def files_of(self, task_id: str) -> list[PublishedFile]:
         """List the files that the task published here, in the order of its result. Empty if there are none."""
-        return await _in_thread(lambda: [self._seen(file) for file in self._files.of(task_id)])
+        return await read_in_thread(lambda: [self._with_available(file) for file in self._files.of(task_id)])
 
     async def file_of(self, task_id: str, index: int) -> PublishedFile | None:
         """Return one of those files by its number, from 1, without looking at it on the disk."""
-        return await _in_thread(lambda: self._files.find(task_id, index))
+        return await read_in_thread(lambda: self._files.find(task_id, index))
 
     async def shared_files(self, node: str, files: Sequence[FileEntry]) -> list[PublishedFile]:
         """Look for files that another node published. Empty unless it shares this download folder."""
 
         def find(file: FileEntry) -> PublishedFile:
-            with suppress(OSError, NotFound), closing(LocalFile(open_regular(self._root, file.path))) as found:
+            with suppress(OSError, NotFound), closing(LocalFile(open_regular(self.root, file.path))) as found:
                 return PublishedFile(file.path, file.length, found.modified, available=found.length)
             return PublishedFile(file.path, file.length, 0)
 
@@ -207,55 +207,24 @@ class PublishedFiles:
         def is_shared() -> bool:
             return any(path.name == node and path.is_dir() for path in self._staging.parent.iterdir())
 
-        return await _in_thread(lambda: [find(file) for file in files] if is_shared() else [])
+        return await read_in_thread(lambda: [find(file) for file in files] if is_shared() else [])
 
     async def open(self, path: str) -> LocalFile:
         """Open a file in the download folder."""
-        return LocalFile(await _in_thread(lambda: open_regular(self._root, path)))
+        return LocalFile(await read_in_thread(lambda: open_regular(self.root, path)))
 
     async def open_partial(self, task_id: str, path: str) -> LocalFile:
         """Open a file of a running download; `path` is relative to the folder of its job."""
-        return LocalFile(await _in_thread(lambda: open_regular(self._staging / task_id / DATA, path)))
+        return LocalFile(await read_in_thread(lambda: open_regular(self._staging / task_id / DATA, path)))
 
-    async def zip(self, files: Sequence[FileToZip]) -> tuple[int, AsyncIterator[bytes]]:
-        """Return the length of an uncompressed zip archive, and its content, which raises `Unavailable` if a file changes."""
-        length, archive = await _in_thread(lambda: self._archive(files))
-        return length, _blocks(archive)
-
-    def _seen(self, file: PublishedFile) -> PublishedFile:
+    def _with_available(self, file: PublishedFile) -> PublishedFile:
         try:
-            return file._replace(available=(self._root / file.path).lstat().st_size)
+            return file._replace(available=(self.root / file.path).lstat().st_size)
         except OSError:
             return file
 
-    def _archive(self, files: Sequence[FileToZip]) -> tuple[int, Iterable[bytes]]:
-        from zipstream import ZipStream  # saves memory on nodes that send no archives
 
-        archive = ZipStream(sized=True)
-        for file, name in zip(files, portable_paths(file.name for file in files), strict=True):
-            descriptor = open_regular(self._root, file.path)
-            length = os.fstat(descriptor).st_size
-            os.close(descriptor)  # opened again when its turn comes: a torrent may have thousands
-            archive.add(self._read(file.path, length), name, size=length)
-        return len(archive), archive
-
-    def _read(self, path: str, length: int) -> Iterator[bytes]:
-        descriptor = open_regular(self._root, path)
-        try:
-            while length and (data := os.read(descriptor, min(BLOCK_BYTES, length))):
-                length -= len(data)
-                yield data
-        finally:
-            os.close(descriptor)
-
-
-async def _blocks(archive: Iterable[bytes]) -> AsyncIterator[bytes]:
-    parts = iter(archive)
-    while (data := await _in_thread(lambda: next(parts, None))) is not None:
-        yield data
-
-
-async def _in_thread(work: Callable[[], T]) -> T:
+async def read_in_thread(work: Callable[[], T]) -> T:
     """Run it in a thread, and convert `OSError` to `NotFound` or `Unavailable`."""
     try:
         return await asyncio.to_thread(work)
@@ -263,5 +232,5 @@ async def _in_thread(work: Callable[[], T]) -> T:
         raise NotFound("storage.gone", path=error.filename) from None
     except OSError as error:
         raise Unavailable("storage.read_failed", error=error) from None
-    except RuntimeError as error:  # of zipstream
+    except RuntimeError as error:  # zipstream has read another length than it has announced
         raise Unavailable("storage.changed", error=error) from None

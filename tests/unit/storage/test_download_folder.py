@@ -12,7 +12,7 @@ from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 
-from .test_partials import PAIR
+from .test_partial_downloads import PAIR
 from .test_staging import below, refuse, write
 
 A, NODE, OTHER = "00000000000000aa", "00000000000000ee", "00000000000000ff"

@@ -13,7 +13,8 @@ import pytest
 from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING
 from ariacluster.domain.task import FileEntry
-from ariacluster_node.storage.interface import FileToZip, PublishedFile
+from ariacluster_node.files.zip_archive import FileToZip, zip_files
+from ariacluster_node.storage.interface import PublishedFile
 from ariacluster_node.storage.published_files import FileList, PublishedFiles, delete_published
 from ariacluster_node.storage.safe_paths import DATA
 
@@ -83,7 +84,7 @@ async def test_path_that_leads_out_is_refused(root: Path, files: FileList, path:
     with pytest.raises((InvalidInput, NotFound)):
         await store.open(path)
     with pytest.raises((InvalidInput, NotFound)):
-        await store.zip([FileToZip(path, "x")])
+        await zip_files(store.root, [FileToZip(path, "x")])
     assert len(os.listdir("/proc/self/fd")) <= len(before), "every descriptor is closed"
 
 
@@ -143,10 +144,9 @@ async def test_delete_does_not_follow_links_out(root: Path, files: FileList) -> 
     assert (root / "link").is_symlink()
 
 
-async def test_zip_has_known_length_and_any_name(root: Path, files: FileList) -> None:
+async def test_zip_has_known_length_and_any_name(root: Path) -> None:
     (root / "b").write_bytes(os.urandom(600_000))
-    store = PublishedFiles(root, NODE, files)
-    length, blocks = await store.zip([FileToZip("films/a.mkv", "films/ä 本.mkv"), FileToZip("b", "b")])
+    length, blocks = await zip_files(root, [FileToZip("films/a.mkv", "films/ä 本.mkv"), FileToZip("b", "b")])
     data = b"".join([block async for block in blocks])
     assert len(data) == length
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
@@ -154,8 +154,8 @@ async def test_zip_has_known_length_and_any_name(root: Path, files: FileList) ->
         assert archive.read("films/ä 本.mkv") == b"0123456789"
 
 
-async def test_zip_fails_when_file_is_truncated(root: Path, files: FileList) -> None:
-    _, blocks = await PublishedFiles(root, NODE, files).zip([FileToZip("films/a.mkv", "a")])
+async def test_zip_fails_when_file_is_truncated(root: Path) -> None:
+    _, blocks = await zip_files(root, [FileToZip("films/a.mkv", "a")])
     (root / "films" / "a.mkv").write_bytes(b"0")
     with pytest.raises(Unavailable):
         [block async for block in blocks]
@@ -214,7 +214,7 @@ async def test_only_existing_files_can_be_opened(store: PublishedFiles, path: st
     with pytest.raises(NotFound):
         await store.open(path)
     with pytest.raises(NotFound):
-        await store.zip([FileToZip(path, "name")])
+        await zip_files(store.root, [FileToZip(path, "name")])
 
 
 async def test_partial_file_belongs_to_its_task(store: PublishedFiles) -> None:
@@ -229,7 +229,7 @@ async def test_node_with_another_folder_shares_no_files(store: PublishedFiles) -
 
 
 async def test_zip_has_the_announced_length_and_the_given_names(store: PublishedFiles) -> None:
-    length, blocks = await store.zip([FileToZip("films/a.mkv", "a.mkv"), FileToZip("edited", "notes/b")])
+    length, blocks = await zip_files(store.root, [FileToZip("films/a.mkv", "a.mkv"), FileToZip("edited", "notes/b")])
     data = b"".join([block async for block in blocks])
     assert len(data) == length
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
