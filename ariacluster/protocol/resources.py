@@ -362,7 +362,7 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
 
 class StatusResource(msgspec.Struct, frozen=True, kw_only=True):
     """`GET /status`: overview of the cluster. `system_load`: used share of all slots in percent. `problems`: what needs
-    the user's attention, the most urgent first. `revision` increases with every change of the replicated state. `speed_share`:
+    the user's attention, the most urgent first. `revision` increases with every change of the replicated state. `speed_limit`:
     for the downloads of all nodes together now, in bytes per second; 0: none. `slow_mode`: whether it is the slow one."""
 
     node: NamedId
