@@ -47,7 +47,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `address:port` is its API, `raft_address` (`host:port`) its Raft port. `slots`: from its own configuration;
     `ClusterSettings.slots_of` returns the effective number. `witness`: it votes but downloads nothing.
-    `command_version`: newest command version that it understands (`commands.COMMAND_VERSION`). `ui_port`: port of its
+    `command_version`: newest command version that it understands (`COMMAND_VERSION`). `ui_port`: port of its
     web app, 0 if it has none. `download_folder`: where it saves finished files, as an absolute path.
     `folder_markers`: the marker files in that folder, by which nodes recognize that they share it.
 

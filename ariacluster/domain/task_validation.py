@@ -48,9 +48,6 @@ DOCUMENTS = (".torrent", ".metalink", ".meta4")
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """Hash types that every aria2 build supports, with their length in hex digits."""
 
-RESERVED = STAGING
-"""Prefix of the cluster's own files in the download folder."""
-
 _HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
 _PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?:[/?#][!-~]*)?")
@@ -144,7 +141,7 @@ def validate_links(
     return links, fields
 
 
-def check_row(task_id: str, spec: TaskSpec) -> None:
+def check_before_download(task_id: str, spec: TaskSpec) -> None:
     """Raise `InvalidInput` if a node must not download this task. It comes from the log, a snapshot or another cluster,
     where it may not have been validated. `spec`: with decrypted secrets."""
     if not _TASK_ID.fullmatch(task_id):
@@ -224,15 +221,9 @@ def _url(url: str, field: str) -> str:
                 raise InvalidInput("input.torrent_version", field=field)
             raise InvalidInput("input.info_hash", field=field)
     elif not parts.host or set(unicodedata.normalize("NFKC", parts.host)) & set("/?#@:") - set(parts.host):
-        raise InvalidInput(
-            "input.server_name",
-            field=field,
-        )
+        raise InvalidInput("input.server_name", field=field)
     elif parts.login is not None and (parts.login[:1] in ("", ":") or set(parts.login) & set("[]")):
-        raise InvalidInput(
-            "input.login",
-            field=field,
-        )
+        raise InvalidInput("input.login", field=field)
     return parts.scheme
 
 
@@ -257,8 +248,8 @@ def _name(out: str, field: str) -> str:
         raise InvalidInput("input.file_name", field=field)
     if len(out.encode()) > MAX_NAME_BYTES:
         raise InvalidInput("input.long_name", most=MAX_NAME_BYTES, field=field)
-    if out.startswith(RESERVED):
-        raise InvalidInput("input.reserved_name", prefix=RESERVED, field=field)
+    if out.startswith(STAGING):
+        raise InvalidInput("input.reserved_name", prefix=STAGING, field=field)
     return out
 
 
@@ -273,7 +264,7 @@ def _folder(path: str, field: str) -> str:
     pure = PurePosixPath(path)
     if pure.is_absolute() or ".." in pure.parts or path.startswith("~") or PureWindowsPath(str(pure)).drive:
         raise InvalidInput("input.folder_outside", field=field)
-    if any(len(part.encode()) > MAX_NAME_BYTES or part.startswith(RESERVED) for part in pure.parts):
+    if any(len(part.encode()) > MAX_NAME_BYTES or part.startswith(STAGING) for part in pure.parts):
         raise InvalidInput("input.folder_name", field=field)
     split_path("/".join((*pure.parts, "x" * MAX_NAME_BYTES)), field)  # any file name must fit into it
     return "/".join(pure.parts)

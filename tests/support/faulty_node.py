@@ -32,7 +32,7 @@ ACTIONS: dict[str, Any] = {kind.__name__: kind for kind in get_args(reconcile.Ac
 
 STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "schedule": (decisions, "choose", lambda task, *_: task.id),
-    "validate": (task_validation, "check_row", lambda task_id, _: task_id),
+    "validate": (task_validation, "check_before_download", lambda task_id, _: task_id),
     "plan": (reconcile, "_follow", lambda task, *_: task.id),
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
     "correct": (Aria2Downloader, "_response_of", lambda _self, job, _: job.gid),

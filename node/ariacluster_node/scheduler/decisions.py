@@ -199,12 +199,8 @@ class _Decision:
                         reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
                     elif origins := held.intersection(origins_of(task.spec)):
-                        yield Release(
-                            task.id,
-                            task.attempt,
-                            message("released.throttled", server=min(origins)),
-                            only_if_idle=True,
-                        )
+                        reason = message("released.throttled", server=min(origins))
+                        yield Release(task.id, task.attempt, reason, only_if_idle=True)
 
     def _evacuate(self) -> Iterator[Command]:
         """Move tasks with their partial data from nodes that are draining, failing or running out of disk space."""
@@ -372,12 +368,12 @@ class _Decision:
 
     def _find_targets(self, here: Candidate) -> list[Candidate]:
         """Return the nodes that could take tasks waiting at `here`, the least busy first."""
-        last = not self._table.queue.ready
+        nothing_pending = not self._table.queue.ready
         others = (
             c
             for c in self._nodes.values()
             if (c.has_free_slot and c.id != here.id)
-            or (last and c.is_available and c.busy_for + SOON_S < here.busy_for)
+            or (nothing_pending and c.is_available and c.busy_for + SOON_S < here.busy_for)
         )
         return sorted(others, key=lambda c: (c.busy_for, c.id))
 

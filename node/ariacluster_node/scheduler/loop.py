@@ -106,7 +106,7 @@ class TaskScheduler:
                         why=to_text(command.message),
                     )
 
-    def _node_of(self, task: str) -> str:
+    def _node_of(self, task_id: str) -> str:
         """Return the name of the task's node."""
-        row = self._replica.table.tasks.get(task)
-        return self._replica.table.name_of(row.node) if row and row.node else ""
+        task = self._replica.table.tasks.get(task_id)
+        return self._replica.table.name_of(task.node) if task and task.node else ""

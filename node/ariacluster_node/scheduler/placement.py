@@ -120,7 +120,7 @@ class Candidate(NamedTuple):
         return requirements.home == self.id or requirements.room <= max(0, self.free)
 
     def with_task(self, task: Task, last_assignment: int) -> "Candidate":
-        """Return the candidate with one more task; `last_assignment` is the number of this assignment."""
+        """Return the candidate with one more task; `last_assignment` is its number."""
         left = self.slots + MAX_PREFETCH_TASKS - self.load - 1
         return self._replace(
             load=self.load + 1,
@@ -176,9 +176,8 @@ def estimated_size(task: Task) -> int:
 
 def _completions_within(view: NodeView, seconds: float) -> int:
     completion_rate = view.report.completion_rate if view.report else 0.0
-    return int(
-        min(MAX_PREFETCH_TASKS - PREFETCH_TASKS, max(0.0, completion_rate * seconds))
-    )  # in this order NaN, too, comes out as 0
+    # A faulty node may report NaN. With its arguments in this order, `max` returns 0 for it.
+    return int(min(MAX_PREFETCH_TASKS - PREFETCH_TASKS, max(0.0, completion_rate * seconds)))
 
 
 def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
@@ -235,10 +234,10 @@ def _rank(task: Task, c: Candidate, strategy: Strategy) -> tuple[object, ...]:
         case Strategy.RANDOM:
             jitter = hashlib.blake2b(f"{task.id}/{task.attempt}/{c.id}".encode(), digest_size=8).digest()
             return (*first, jitter)
-    return (*first, not _has_bytes(task, c), _weight(task, c), -max(0, c.free).bit_length(), c.id)
+    return (*first, not _has_partial_data(task, c), _weight(task, c), -max(0, c.free).bit_length(), c.id)
 
 
-def _has_bytes(task: Task, c: Candidate) -> bool:
+def _has_partial_data(task: Task, c: Candidate) -> bool:
     return (task.data_node or task.node) == c.id
 
 
@@ -276,10 +275,9 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
 
 
 def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str = "") -> str:
-    """Return why a pending task has no node yet. `held`: why its origins cannot be used now, or
-    empty."""
+    """Return why a pending task has no node yet. `held`: why its origins cannot be used now, or empty."""
     if task.not_before > now:
-        return _waiting_reason(task, now)
+        return _delay_reason(task, now)
     requirements = requirements_of(task)
     matching = [c for c in candidates if c.matches(requirements)]
     if not candidates:
@@ -289,13 +287,13 @@ def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str 
     if not matching:
         tags = [f"{key}={value}" for key, value in requirements.tags]
         return message("waiting.tags", n=len(tags), tags=tags)
-    fit = [c for c in matching if not c.unavailable_reason]
-    if not fit:
+    usable = [c for c in matching if not c.unavailable_reason]
+    if not usable:
         return message("waiting.unavailable", reasons=[c.unavailable_reason for c in matching])
-    with_space = [c for c in fit if c.has_space(requirements)]
+    with_space = [c for c in usable if c.has_space(requirements)]
     if not with_space:
         available = [
-            message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in fit
+            message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
         return message("waiting.disk", size=format_size(task.size), nodes=available)
     if held:
@@ -307,7 +305,7 @@ def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str 
     return "waiting.scheduler"
 
 
-def _waiting_reason(task: Task, now: int) -> str:
+def _delay_reason(task: Task, now: int) -> str:
     wait = format_wait((task.not_before - now) / 1000)
     if task.spec.not_before >= task.not_before:
         return message("waiting.starts", time=wait)
@@ -318,8 +316,8 @@ def _waiting_reason(task: Task, now: int) -> str:
 
 def origin_wait_reason(table: ClusterState, task: Task, now: int) -> str:
     """Return why the task's origins cannot be used now, as a sentence, or empty if they can."""
-    if away := _unreachable_reason(table, task, now):
-        return away
+    if unreachable := _unreachable_reason(table, task, now):
+        return unreachable
     for origin in origins_of(task.spec):
         if (hold := table.holds.get(origin)) and hold.until > now:
             return message("waiting.throttled", server=origin, time=format_wait((hold.until - now) / 1000))
@@ -337,13 +335,11 @@ def _unreachable_reason(table: ClusterState, task: Task, now: int) -> str:
     matching = [
         m
         for m in table.members.values()
-        if not (m.witness or m.lost_since or m.vote_released)
-        and spec.node in (None, m.id, m.name)
-        and all(m.tags.get(key) == value for key, value in spec.tags.items())
+        if not (m.witness or m.lost_since or m.vote_released) and m.may_run(spec.node, spec.tags.items())
     ]
     if not matching or any(table.access_of(m.id, origins, now) is not Access.NONE for m in matching):
         return ""
-    next_try = min((a.until for o in origins for a in table.outages[o].values() if a.until > now), default=now)
+    next_try = min((one.until for o in origins for one in table.outages[o].values() if one.until > now), default=now)
     if any(table.probes(m.id, origins) for m in matching) or next_try <= now:
         return message("waiting.probe", servers=origins)
     return message("waiting.unreachable", servers=origins, time=format_wait((next_try - now) / 1000))

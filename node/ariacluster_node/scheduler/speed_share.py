@@ -76,7 +76,7 @@ class SpeedShares:
             self._divide(limit)
         elif self._clock.monotonic() - self._received_at > SHARE_VALID_S:
             self._shares = {}
-        return min(limit, self._shares.get(me, self._equal(limit)))
+        return min(limit, self._shares.get(me, self._equal_share(limit)))
 
     def share_of(self, node: str) -> int:
         """Return what the leader grants a node; 0: nothing decided."""
@@ -92,7 +92,7 @@ class SpeedShares:
         settings = self._replica.table.settings
         return current_limit(settings, week_minute(self._clock.now(), settings.time_zone))
 
-    def _equal(self, limit: int) -> int:
+    def _equal_share(self, limit: int) -> int:
         workers = sum(not member.witness for member in self._replica.table.members.values())
         return max(1, limit // max(1, workers))
 
@@ -109,4 +109,4 @@ class SpeedShares:
             for view in views
             if view.online and view.report
         }
-        self._shares = divide(max(len(uses), limit - silent * self._equal(limit)), uses)
+        self._shares = divide(max(len(uses), limit - silent * self._equal_share(limit)), uses)

@@ -29,31 +29,31 @@ class StallTracker:
     def observe(self, completed: Mapping[AttemptRef, int], now: float) -> None:
         """Record the bytes that the running downloads have. Others are forgotten."""
         marks = {}
-        for run, size in completed.items():
-            known = self._marks.get(run)
-            moved = known is None or not 0 <= size - known[0] < MIN_PROGRESS_BYTES
-            marks[run] = (size, now) if moved or known is None else known
+        for ref, size in completed.items():
+            last_size, last_at = self._marks.get(ref, (size, now))
+            marks[ref] = (last_size, last_at) if 0 <= size - last_size < MIN_PROGRESS_BYTES else (size, now)
         self._marks = marks
 
-    def stalled_for(self, run: AttemptRef, now: float) -> float:
+    def stalled_for(self, ref: AttemptRef, now: float) -> float:
         """Return the seconds since the last progress; 0 if the download does not run."""
-        return now - self._marks[run][1] if run in self._marks else 0.0
+        _, last_at = self._marks.get(ref, (0, now))
+        return now - last_at
 
     def release_slots(
         self, table: ClusterState, node: str, running: Mapping[AttemptRef, Download], now: float
     ) -> list[Withdraw]:
         """Return commands that free one slot for each waiting task, beginning with the download that stalled first."""
         timeout = table.settings.stall_timeout
-        stalled = {run: seconds for run in running if (seconds := self.stalled_for(run, now)) >= timeout}
+        stalled = {ref: seconds for ref in running if (seconds := self.stalled_for(ref, now)) >= timeout}
         member = table.members.get(node)
         if not stalled or member is None or len(running) < table.settings.slots_of(member):
             return []
-        longest = sorted(stalled, key=lambda run: (-stalled[run], run))[: _count_waiting(table, member)]
+        longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[: _count_waiting(table, member)]
         return [
             Withdraw(
-                run.task_id, run.attempt, stall_reason(stalled[run], running[run].connections), round(timeout * 1000)
+                ref.task_id, ref.attempt, stall_reason(stalled[ref], running[ref].connections), round(timeout * 1000)
             )
-            for run in longest
+            for ref in longest
         ]
 
 

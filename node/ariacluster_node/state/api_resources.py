@@ -5,16 +5,7 @@ from datetime import UTC, datetime
 
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import (
-    Failure,
-    FailureKind,
-    FileEntry,
-    Location,
-    Task,
-    TaskSpec,
-    TaskState,
-    name_of,
-)
+from ariacluster.domain.task import Failure, FailureKind, FileEntry, Location, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import message, parse, to_text
 from ariacluster.protocol.resources import (

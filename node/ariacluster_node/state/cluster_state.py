@@ -197,8 +197,8 @@ class ClusterState:
     def outage_of(self, node: str, origins: tuple[str, ...]) -> Outage | None:
         """Return the outage that ends first if `node` can reach none of these origins, else None."""
         own = [self.outages.get(origin, {}).get(node) for origin in origins]
-        away = [outage for outage in own if outage is not None and outage.consecutive_failures]
-        return min(away, key=lambda outage: outage.until) if away and len(away) == len(own) else None
+        failing = [outage for outage in own if outage is not None and outage.consecutive_failures]
+        return min(failing, key=lambda outage: outage.until) if failing and len(failing) == len(own) else None
 
     def copies_of(self, task_id: str) -> list[Task]:
         """Return the tasks that copy the files of this task to other nodes."""
@@ -354,7 +354,7 @@ class ClusterState:
         while self.recent_proposals:
             self.recent_proposals.popitem()
 
-    def move(self, task: Task, name: str, at: int, **fields: Any) -> Outcome:
+    def transition(self, task: Task, name: str, at: int, **fields: Any) -> Outcome:
         """Make the transition `name`, or refuse it if the task's state does not allow it."""
         transition = TRANSITIONS[name]
         if task.state not in transition.sources:
@@ -419,9 +419,8 @@ class ClusterState:
             if not copies:
                 del self._copies[task.spec.copy_of.task]
         if (node := task.assigned_to) is not None:
-            own = self._assigned[node]
-            own.discard(task.id)
-            if not own:
+            self._assigned[node].discard(task.id)
+            if not self._assigned[node]:
                 del self._assigned[node]
             if task.state is TaskState.QUEUED:
                 del self._idle[node][queue_key(task)]
@@ -459,9 +458,9 @@ def drop_oldest(known: dict[str, T], kept: int) -> list[tuple[str, T]]:
     return dropped
 
 
-def _count(counts: dict[str, int], key: str, more: int) -> None:
+def _count(counts: dict[str, int], key: str, amount: int) -> None:
     """Add to a counter; counters of 0 are not stored."""
-    if left := counts.get(key, 0) + more:
+    if left := counts.get(key, 0) + amount:
         counts[key] = left
     else:
         counts.pop(key, None)

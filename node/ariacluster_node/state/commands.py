@@ -365,7 +365,7 @@ class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
 
 
 class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
-    """Import a task of another cluster with its history and its running attempt; see `state_merge`."""
+    """Import a task of another cluster with its history and its running attempt; see `merge`."""
 
     imported: Task = msgspec.field(name="row")
 

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from functools import lru_cache
 
 import msgspec
-import structlog
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -22,15 +21,90 @@ from ariacluster.domain.task_validation import validate_size
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.snapshot import Snapshot
-from ariacluster_node.system import credentials as domain
-
-log = structlog.get_logger()
-
+from ariacluster_node.system import credentials
 
 KEY_BYTES = 64
 """AES-256 twice: one half authenticates, the other encrypts."""
 
 PURPOSE = b"ariacluster secrets of tasks 1"
+
+
+class CredentialStore:
+    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
+
+    def __init__(self, key: Callable[[], bytes | None]) -> None:
+        self._key = key
+
+    def encrypt(self, spec: TaskSpec) -> TaskSpec:
+        """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
+        encrypted = credentials.map_secrets(spec, lambda secret: _encrypt_secret(self._own_key(), secret))
+        if encrypted is not spec:
+            check_stored(encrypted, spec)
+        return encrypted
+
+    def decrypt(self, spec: TaskSpec) -> TaskSpec:
+        """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
+        return credentials.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))
+
+    def encrypt_url(self, url: str) -> str:
+        """Encrypt all of a URL but its scheme."""
+        scheme, _, rest = url.partition("://")
+        return f"{scheme}://{_encrypt_secret(self._own_key(), rest)}"
+
+    def decrypt_url(self, url: str) -> str:
+        """Reverse `encrypt_url`. Raises `InvalidInput` if that fails."""
+        scheme, _, rest = url.partition("://")
+        return f"{scheme}://{_decrypt_secret(self._own_key(), rest)}"
+
+    def reencrypt(self, snapshot: Snapshot, old: bytes, new: bytes) -> Snapshot:
+        """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
+        they are; their tasks will fail and ask for them."""
+
+        def convert(secret: str) -> str:
+            try:
+                return _encrypt_secret(new, _decrypt_secret(old, secret))
+            except InvalidInput:
+                return secret
+
+        def convert_task(task: Task) -> Task:
+            spec = credentials.map_secrets(task.spec, convert)
+            return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
+
+        targets = (target.partition("://") for target in snapshot.settings.notify_targets)
+        notify = " ".join(f"{scheme}://{convert(secret)}" for scheme, _, secret in targets)
+        return msgspec.structs.replace(
+            snapshot,
+            settings=msgspec.structs.replace(snapshot.settings, notify=notify),
+            tasks={task_id: convert_task(task) for task_id, task in snapshot.tasks.items()},
+        )
+
+    def _own_key(self) -> bytes:
+        key = self._key()
+        if key is None:
+            raise NotReady("cluster.not_joined")
+        return key
+
+
+def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
+    """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
+    validate_size(stored)
+    # The query of a link may have encrypted tokens.
+    after, before = ({link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request))
+    if origins_of(stored) != origins_of(request) or after != before:
+        raise InvalidInput("input.ambiguous_login", field="url")
+
+
+def _encrypt_secret(key: bytes, secret: str) -> str:
+    return credentials.MARK + encrypt_text(key, secret)
+
+
+def _decrypt_secret(key: bytes, secret: str) -> str:
+    if not credentials.is_encrypted(secret):  # it was stored before it counted as a secret
+        return secret
+    try:
+        return decrypt_text(key, secret.removeprefix(credentials.MARK))
+    except Unavailable:
+        raise InvalidInput("input.foreign_secret") from None
 
 
 def encrypt_text(key: bytes, text: str) -> str:
@@ -52,82 +126,3 @@ def decrypt_text(key: bytes, sealed: str) -> str:
 @lru_cache(maxsize=4)
 def _cipher(key: bytes) -> AESSIV:
     return AESSIV(HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=None, info=PURPOSE).derive(key))
-
-
-class CredentialStore:
-    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
-
-    def __init__(self, key: Callable[[], bytes | None]) -> None:
-        self._key = key
-
-    def encrypt(self, spec: TaskSpec) -> TaskSpec:
-        """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
-        encrypted = domain.map_secrets(spec, lambda secret: self._encrypt_secret(self._own_key(), secret))
-        if encrypted is not spec:
-            check_stored(encrypted, spec)
-        return encrypted
-
-    def decrypt(self, spec: TaskSpec) -> TaskSpec:
-        """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
-        return domain.map_secrets(spec, lambda secret: self._decrypt_secret(self._own_key(), secret))
-
-    def encrypt_url(self, url: str) -> str:
-        """Encrypt all of a URL but its scheme."""
-        scheme, _, rest = url.partition("://")
-        return f"{scheme}://{self._encrypt_secret(self._own_key(), rest)}"
-
-    def decrypt_url(self, url: str) -> str:
-        """Reverse `encrypt_url`. Raises `InvalidInput` if that fails."""
-        scheme, _, rest = url.partition("://")
-        return f"{scheme}://{self._decrypt_secret(self._own_key(), rest)}"
-
-    def reencrypt(self, snapshot: Snapshot, old: bytes, new: bytes) -> Snapshot:
-        """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
-        they are; their tasks will fail and ask for them."""
-
-        def convert(secret: str) -> str:
-            try:
-                return self._encrypt_secret(new, self._decrypt_secret(old, secret))
-            except InvalidInput:
-                return secret
-
-        def convert_row(task: Task) -> Task:
-            spec = domain.map_secrets(task.spec, convert)
-            return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
-
-        targets = (target.partition("://") for target in snapshot.settings.notify_targets)
-        notify = " ".join(f"{scheme}://{convert(secret)}" for scheme, _, secret in targets)
-        return msgspec.structs.replace(
-            snapshot,
-            settings=msgspec.structs.replace(snapshot.settings, notify=notify),
-            tasks={task_id: convert_row(task) for task_id, task in snapshot.tasks.items()},
-        )
-
-    def _own_key(self) -> bytes:
-        key = self._key()
-        if key is None:
-            raise NotReady("cluster.not_joined")
-        return key
-
-    def _encrypt_secret(self, key: bytes, secret: str) -> str:
-        return domain.MARK + encrypt_text(key, secret)
-
-    def _decrypt_secret(self, key: bytes, secret: str) -> str:
-        if not domain.is_encrypted(secret):  # it was stored before it counted as a secret
-            return secret
-        try:
-            return decrypt_text(key, secret.removeprefix(domain.MARK))
-        except Unavailable:
-            raise InvalidInput("input.foreign_secret") from None
-
-
-def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
-    """Raise `InvalidInput` if the task with encrypted secrets is too large, or if its links are parsed differently."""
-    validate_size(stored)
-    # The query of a link may have encrypted tokens.
-    files = [{link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request)]
-    if origins_of(stored) != origins_of(request) or files[0] != files[1]:
-        raise InvalidInput(
-            "input.ambiguous_login",
-            field="url",
-        )

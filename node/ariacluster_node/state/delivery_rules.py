@@ -27,6 +27,24 @@ class Rule(NamedTuple):
     copies: int | None
 
 
+def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
+    """Return the nodes that should have the files. Witnesses store none."""
+    key, is_tag, value = (deliver_to or "").partition("=")
+
+    def matches(member: Member) -> bool:
+        if is_tag:
+            return member.tags.get(key) == value
+        return deliver_to in (ALL, member.id, member.name)
+
+    return [member for member in members if not member.witness and matches(member)]
+
+
+def check_target(deliver_to: str | None, members: Iterable[Member], field: str = "deliver_to") -> None:
+    """Raise `InvalidInput` if `deliver_to` is set and matches no node."""
+    if deliver_to and not targets(deliver_to, members):
+        raise InvalidInput("file_error.no_target", node=deliver_to, field=field)
+
+
 @lru_cache(maxsize=1)  # needed for every new task with tags
 def parse_rules(text: str) -> list[Rule]:
     """Parse rules such as `kind=film: nas, kind=backup: 2`. Raises `InvalidInput`."""
@@ -49,21 +67,3 @@ def with_defaults(spec: TaskSpec, table: ClusterState) -> TaskSpec:
         if tags.get(rule.key) == rule.value:
             return msgspec.structs.replace(spec, deliver_to=rule.deliver_to, copies=spec.copies or rule.copies)
     return msgspec.structs.replace(spec, deliver_to=table.settings.deliver_to)
-
-
-def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
-    """Return the nodes that should have the files. Witnesses store none."""
-    key, is_tag, value = (deliver_to or "").partition("=")
-
-    def matches(member: Member) -> bool:
-        if is_tag:
-            return member.tags.get(key) == value
-        return deliver_to in (ALL, member.id, member.name)
-
-    return [member for member in members if not member.witness and matches(member)]
-
-
-def check_target(deliver_to: str | None, members: Iterable[Member], field: str = "deliver_to") -> None:
-    """Raise `InvalidInput` if `deliver_to` is set and matches no node."""
-    if deliver_to and not targets(deliver_to, members):
-        raise InvalidInput("file_error.no_target", node=deliver_to, field=field)

@@ -12,7 +12,6 @@ import msgspec
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message
 from ariacluster_node.state import retry
-from ariacluster_node.state import retry as aria2_errors
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, origins_of
@@ -36,26 +35,17 @@ def with_verdict(state: ClusterState, command: Command, at: int) -> Command:
 def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) -> Verdict:
     settings = state.settings
     if isinstance(command, Release):
-        failure, discard, origin_delays = _failure(task, command, at, 0), False, []
-        next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent=command.silent_ms)
+        origin_delays: list[int] = []
+        failure, discard = _failure(task, command, at, 0), False
+        next_step = retry.next_attempt(task, failure, True, 0.0, settings=settings, silent_ms=command.silent_ms)
     else:
-        since = retry.since(task, command.kind, at, command.fetched, settings)
-        consecutive_failures = []
-        if command.kind is FailureKind.THROTTLED:
-            consecutive_failures = [
-                _next_hold(state, origin, at).consecutive_failures for origin in origins_of(task.spec)
-            ]
-        elif command.kind is FailureKind.UNREACHABLE:
-            outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
-            consecutive_failures = [outage.consecutive_failures for outage in outages]
-            since = min(since, max([task.created_at, *(outage.since for outage in outages)]))
-        origin_delays = [retry.backoff(count, command.jitter, settings) for count in consecutive_failures]
-        failure, cause = _failure(task, command, at, since), aria2_errors.cause(command.code, command.message)
+        since, origin_delays = _back_off(state, task, command, at)
+        failure, cause = _failure(task, command, at, since), retry.cause(command.code, command.message)
         needs_link = command.kind is FailureKind.LINK  # keep the partial data for a new link
         discard = command.permanent or (cause.restart and not needs_link)
         retryable = cause.retryable and not needs_link and not command.permanent
         is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
-        retryable &= not (is_first_contact and aria2_errors.is_tls_mismatch(command.message))
+        retryable &= not (is_first_contact and retry.is_tls_mismatch(command.message))
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
@@ -67,6 +57,18 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
     )
+
+
+def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[int, list[int]]:
+    """Return when the server's problem began (ms, 0 if it has none), and the delay for each of the task's origins."""
+    since, counts = retry.since(task, command.kind, at, command.fetched, state.settings), []
+    if command.kind is FailureKind.THROTTLED:
+        counts = [_next_hold(state, origin, at).consecutive_failures for origin in origins_of(task.spec)]
+    elif command.kind is FailureKind.UNREACHABLE:
+        outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
+        counts = [outage.consecutive_failures for outage in outages]
+        since = min(since, max([task.created_at, *(outage.since for outage in outages)]))
+    return since, [retry.backoff(count, command.jitter, state.settings) for count in counts]
 
 
 def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failure:
@@ -94,7 +96,7 @@ def release(state: ClusterState, task: Task, command: Release, at: int) -> Outco
         return _end_attempt(state, task, command, command.verdict or _judge(state, task, command, at), at)
     if task.state is TaskState.DOWNLOADING:
         return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
-    return state.move(task, "release", at, reason=command.message, not_before=0)
+    return state.transition(task, "release", at, reason=command.message, not_before=0)
 
 
 def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdict: Verdict, at: int) -> Outcome:
@@ -107,9 +109,9 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
         **(NO_DATA if verdict.discard else {}),
     }
     if verdict.give_up is not None:
-        return state.move(task, "fail", at, reason=verdict.give_up, **ended)
+        return state.transition(task, "fail", at, reason=verdict.give_up, **ended)
     due = at + _limit_delay(verdict.delay_ms)
-    return state.move(task, "release", at, reason=command.message, not_before=due, **ended)
+    return state.transition(task, "release", at, reason=command.message, not_before=due, **ended)
 
 
 def _limit_delay(ms: int) -> int:
@@ -144,7 +146,7 @@ def _next_outage(state: ClusterState, origin: str, task: Task, at: int) -> Outag
 def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], at: int) -> None:
     """Record that the task's node cannot reach the origins, and when it may try again."""
     unreachable = dict(state.outages)
-    for oldest in list(islice(unreachable, 2)):  # one more than is added below
+    for oldest in list(islice(unreachable, 2)):  # more than a failure usually adds, so expired ones can't pile up
         if all(outage.until + BACKOFF_RESET_MS < at for outage in unreachable[oldest].values()):
             del unreachable[oldest]
     for origin, delay in delays.items():

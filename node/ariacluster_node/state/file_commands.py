@@ -75,7 +75,7 @@ def add_location(state: ClusterState, task_id: str) -> Outcome:
     state.drop(copy)
     original = with_locations(original, (*known, Location(copy.node, copy.id, name_of(copy))))
     if copy.spec.copy_of.move:
-        # Otherwise the leader would bring the files back.
+        # With `deliver_to` still set, the leader would copy the files back to the node that they left.
         spec = msgspec.structs.replace(original.spec, deliver_to=None)
         original = _without(state, msgspec.structs.replace(original, spec=spec), known[0], delete=True)
     state.put(original)
@@ -133,7 +133,7 @@ def files_deleted(state: ClusterState, command: FilesDeleted, _at: int) -> Outco
 
 
 def _use_origin(state: ClusterState, task: Task, command: UseOrigin, at: int) -> Outcome:
-    return state.move(task, "release", at, reason=command.message, source="", **NO_DATA, size=0, validator="")
+    return state.transition(task, "release", at, reason=command.message, source="", **NO_DATA, size=0, validator="")
 
 
 def _revoke_links(state: ClusterState, task: Task, _command: RevokeLinks, _at: int) -> Outcome:

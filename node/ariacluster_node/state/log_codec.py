@@ -34,7 +34,7 @@ class _RawTasks(msgspec.Struct, tag="tasks"):
 
 _raw_tasks = msgspec.msgpack.Decoder(_RawTasks)
 _task = msgspec.msgpack.Decoder(Task)
-_remains = msgspec.msgpack.Decoder(TaskIdentity)
+_identity = msgspec.msgpack.Decoder(TaskIdentity)
 _versions = msgspec.msgpack.Decoder(_Version)
 
 
@@ -122,16 +122,16 @@ def _read(chunks: Iterable[bytes]) -> Iterator[Part]:
 def _decode_tasks_individually(chunk: bytes) -> TasksPart | None:
     """Decode the tasks of an unreadable chunk one by one and replace those that cannot be read. Return None if the
     chunk has no tasks or one has no id. The chunk's checksum was correct, so another version or a bug wrote it."""
-    rows: list[Task] = []
+    tasks: list[Task] = []
     try:
         for raw in _raw_tasks.decode(chunk).rows:
             try:
-                rows.append(_task.decode(raw))
+                tasks.append(_task.decode(raw))
             except (msgspec.MsgspecError, ValueError):
-                rows.append(snapshot.unreadable_task(_remains.decode(raw)))
+                tasks.append(snapshot.unreadable_task(_identity.decode(raw)))
     except (msgspec.MsgspecError, ValueError):
         return None
-    return TasksPart(rows)
+    return TasksPart(tasks)
 
 
 def _check_version(chunk: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Hold servers (`host:port`) of tasks: connections and outages."""
+"""Origin servers (`host:port`) of tasks: connection limits, holds and outages."""
 
 import re
 from collections.abc import Callable, Mapping

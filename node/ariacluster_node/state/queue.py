@@ -6,7 +6,7 @@ skipped.
 """
 
 from collections.abc import Iterator, Sequence
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict, SortedList
@@ -23,7 +23,7 @@ MAX_DUE_PER_WALK = 1_000
 thousand tasks may be scheduled for the same time."""
 
 MAX_POSITION = 2**52
-"""Limit of queue positions: it leaves room for the head starts of priorities, see `state_merge`."""
+"""Limit of queue positions: it leaves room for the head starts of priorities, see `merge`."""
 
 _MIN_STEP = 4 * 1024 * 1024
 """Smallest step, in bytes, to which the required disk space is rounded up."""
@@ -48,11 +48,11 @@ def move_in_queue(queue: Sequence[tuple[int, int]], index: int, target: int) -> 
     lowest: int | None = None
     highest: int | None = None
     if target > 0:
-        before = rest[target - 1]
-        lowest = before[0] + (before[1] > seq)
+        position, other = rest[target - 1]
+        lowest = position + (other > seq)
     if target < len(rest):
-        after = rest[target]
-        highest = after[0] - (after[1] < seq)
+        position, other = rest[target]
+        highest = position - (other < seq)
     if lowest is None or highest is None:
         end = highest if lowest is None else lowest
         return {} if end is None else {seq: end}
@@ -236,8 +236,7 @@ class QueueWalk:
         }
         self._open: list[tuple[QueueKey, Requirements, Origins, Iterator[QueueKey] | None]] = []
         for requirements in groups:
-            self._push_heads(requirements, push=False)
-        heapify(self._open)
+            self._push_next_head(requirements)
         self._skipped: set[Requirements] = set()
 
     def __iter__(self) -> Iterator[QueuedTask]:
@@ -247,7 +246,7 @@ class QueueWalk:
             if requirements in self._skipped:
                 continue
             if rest is None:  # head of a line: the next line may have earlier tasks than the rest of this one
-                self._push_heads(requirements)
+                self._push_next_head(requirements)
                 rest = iter(self._groups[requirements].lines[origins])
                 next(rest)
             self._line_skipped = False
@@ -263,10 +262,7 @@ class QueueWalk:
         """Skip the rest of the current line."""
         self._line_skipped = True
 
-    def _push_heads(self, requirements: Requirements, *, push: bool = True) -> None:
+    def _push_next_head(self, requirements: Requirements) -> None:
         if head := next(self._heads[requirements], None):
-            entry = (head[0], requirements, head[1], None)
-            if push:
-                heappush(self._open, entry)
-            else:
-                self._open.append(entry)
+            key, origins = head
+            heappush(self._open, (key, requirements, origins, None))

@@ -79,7 +79,7 @@ class Replica:
         self._consensus: Consensus | None = None
         self._waiting: dict[str, asyncio.Future[tuple[Outcome, ...]]] = {}
         self._watchers: list[Callable[[ApplyResult | None], None]] = []
-        self._timers: list[Callable[[float], None]] = []
+        self._commit_watchers: list[Callable[[float], None]] = []
         self.import_done = True
         """Whether the table contains the state that this node brings from its previous cluster. Until then, a task missing
         from the table may still exist."""
@@ -126,7 +126,7 @@ class Replica:
     def _replace(self, table: ClusterState) -> None:
         old, self.table = self.table, table
         if old.tasks:
-            # Deallocating 100,000 rows at once would block the event loop. `clear` releases them gradually.
+            # Deallocating 100,000 tasks at once would block the event loop. `clear` releases them gradually.
             asyncio.get_running_loop().run_in_executor(None, old.clear)
         for proposal_id in [known for known in self._waiting if known in self.table.recent_proposals]:
             # The snapshot contains this node's proposal, so `apply` won't be called for it.
@@ -154,7 +154,7 @@ class Replica:
 
     def on_commit(self, callback: Callable[[float], None]) -> None:
         """Call `callback` with the duration of each proposal of this node in seconds."""
-        self._timers.append(callback)
+        self._commit_watchers.append(callback)
 
     @property
     def consensus(self) -> Consensus:
@@ -181,8 +181,8 @@ class Replica:
 
     def is_assigned_here(self, task: Task) -> bool:
         """Return whether this attempt of the task is still assigned to this node."""
-        row = self.table.tasks.get(task.id)
-        return row is not None and row.attempt == task.attempt and row.assigned_to == self.node_id
+        current = self.table.tasks.get(task.id)
+        return current is not None and current.attempt == task.attempt and current.assigned_to == self.node_id
 
     def quorum_lost(self) -> str:
         """Return a message about the unreachable voters if the cluster has no majority, else an empty string."""
@@ -281,7 +281,7 @@ class Replica:
         await self._wait_for_time(timeout)
         self._check_supported(commands)
         parts = self._parts(tuple(commands))
-        taken: dict[int, tuple[Outcome, ...]] = {}
+        committed: dict[int, tuple[Outcome, ...]] = {}
         problems: list[Unavailable | UnknownOutcome] = []
         left = iter(enumerate(parts))
 
@@ -290,7 +290,7 @@ class Replica:
                 if problems:
                     return
                 try:
-                    taken[number] = await self._commit(proposal, payload, timeout)
+                    committed[number] = await self._commit(proposal, payload, timeout)
                 except (Unavailable, UnknownOutcome) as error:
                     problems.append(error)
 
@@ -299,8 +299,8 @@ class Replica:
                 group.create_task(commit_parts())
         if problems:
             unknown_outcome = next((error for error in problems if isinstance(error, UnknownOutcome)), None)
-            raise UnknownOutcome("cluster.partly_applied") if taken else unknown_outcome or problems[0]
-        return [outcome for number in range(len(parts)) for outcome in taken[number]]
+            raise UnknownOutcome("cluster.partly_applied") if committed else unknown_outcome or problems[0]
+        return [outcome for number in range(len(parts)) for outcome in committed[number]]
 
     async def change(self, command: Command) -> None:
         """Commit one command. Raises the error that a refusal names."""
@@ -331,9 +331,9 @@ class Replica:
     def _parts(self, commands: tuple[Command, ...]) -> list[tuple[Proposal, bytes]]:
         """Split the commands into as few proposals as possible. Raises `InvalidInput` if a command is too large."""
         if len(commands) <= FEW_COMMANDS:
-            whole = self._part(commands)
-            if len(whole[1]) <= MAX_PROPOSAL_BYTES:
-                return [whole]
+            proposal, payload = self._part(commands)
+            if len(payload) <= MAX_PROPOSAL_BYTES:
+                return [(proposal, payload)]
         parts: list[tuple[Proposal, bytes]] = []
         begin, room = 0, MAX_PROPOSAL_BYTES - HEAD_BYTES
         for place, command in enumerate(commands):
@@ -386,8 +386,8 @@ class Replica:
                         raise unknown_outcome from None
                     raise
                 if waiter.done():
-                    for timer in self._timers:
-                        timer(self._clock.monotonic() + timeout - deadline)
+                    for watcher in self._commit_watchers:
+                        watcher(self._clock.monotonic() + timeout - deadline)
                     return waiter.result()
                 await asyncio.sleep(delay)
                 delay = RETRY_DELAY_S

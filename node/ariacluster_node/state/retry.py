@@ -11,25 +11,36 @@ from ariacluster.domain.task import Failure, FailureKind, Task
 from ariacluster.messages import message
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, origins_of
 
-WRONG_CHECKSUM = 32
-"""aria2's code for a file that does not match its checksum."""
+MAX_NODES = 3
+"""Different nodes on which a task may fail before the task itself is considered the cause."""
 
+MAX_CRASHING_ATTEMPTS = 2
+"""Attempts in which a task may crash aria2, which stops all downloads of a node. It keeps its partial data, because the node
+may be the cause: a stalled disk looks the same."""
 
-class Cause(NamedTuple):
-    """Meaning of an aria2 error: who is at fault, whether a retry can help, and the message for users (see `messages`)."""
+MAX_CONTENT_FAILURES = 2
+"""A wrong checksum is retried once, because the file may have changed during the download, and with each mirror by itself."""
 
-    kind: FailureKind
-    retryable: bool
-    message: str
-    restart: bool = False
-    """The partial data cannot be used by the next attempt."""
+CRASH_WINDOW_MS = 5 * 60_000
+"""A node that is lost this soon after it started a task may have been crashed by it."""
 
+MAX_RETRY_AFTER_MS = 24 * 3_600_000
+"""Longest wait that an origin can ask for."""
 
-CANNOT_RESUME = 8
-"""aria2's code for an interrupted download from an origin without range requests."""
+MAX_OUTAGE_MS = 24 * 3_600_000
+"""How long tasks are retried while their server is busy or unreachable. A wrong host name looks the same."""
 
-UNKNOWN_HOST = 19
-"""aria2's code for a name that can't be resolved."""
+MIN_DELAY_MS = 1_000
+"""Shortest delay before any retry, whatever the settings say."""
+
+MIN_PROGRESS = 1_048_576
+"""Bytes that an attempt must get further than all before it for its failure not to count: aria2's smallest piece
+size."""
+
+DEFAULT_SETTINGS = ClusterSettings()
+
+CANNOT_RESUME, DISK_FULL, IO_ERROR, UNKNOWN_HOST, BAD_OPTION, WRONG_CHECKSUM = 8, 9, 17, 19, 28, 32
+"""Codes of aria2. The node also uses them for errors that it finds itself."""
 
 LOCAL_SERVER, OTHER_SERVER, NO_CONNECTION = 100, 101, 102
 """Codes of the node, which connects to servers for aria2: the server is on this machine, must not get the task's secrets,
@@ -43,6 +54,20 @@ RANGE_MISMATCH = 104
 
 FILE_SYSTEM_LIMIT = 110
 """Not a code of aria2: the node's file system refuses the size or the name of a file."""
+
+CRASHED_ARIA2 = "failure.crashes"
+"""Message code of an attempt that crashed aria2. Its error code is 0, like that of all other faults of a node."""
+
+
+class Cause(NamedTuple):
+    """Meaning of an aria2 error: who is at fault, whether a retry can help, and the message for users (see `messages`)."""
+
+    kind: FailureKind
+    retryable: bool
+    message: str
+    restart: bool = False
+    """The partial data cannot be used by the next attempt."""
+
 
 O, N, L, C = FailureKind.ORIGIN, FailureKind.NODE, FailureKind.LINK, FailureKind.CONTENT  # noqa: E741
 T, U = FailureKind.THROTTLED, FailureKind.UNREACHABLE
@@ -59,8 +84,8 @@ CAUSES: dict[int, Cause] = {
     5: Cause(O, True, "failure.too_slow"),
     6: Cause(O, True, "failure.network"),
     7: Cause(N, True, "failure.aria2_stopped"),
-    8: Cause(O, True, "failure.no_resume", restart=True),
-    9: Cause(N, True, "failure.disk_full"),
+    CANNOT_RESUME: Cause(O, True, "failure.no_resume", restart=True),
+    DISK_FULL: Cause(N, True, "failure.disk_full"),
     10: Cause(C, True, "failure.partial_mismatch", restart=True),
     11: Cause(N, True, "failure.same_file"),
     12: Cause(N, True, "failure.same_torrent"),
@@ -68,9 +93,9 @@ CAUSES: dict[int, Cause] = {
     14: Cause(N, True, "failure.rename"),
     15: Cause(N, True, "failure.open"),
     16: Cause(N, True, "failure.create"),
-    17: Cause(N, True, "failure.read_write"),
+    IO_ERROR: Cause(N, True, "failure.read_write"),
     18: Cause(N, True, "failure.folder"),
-    19: Cause(U, True, "failure.server_name"),
+    UNKNOWN_HOST: Cause(U, True, "failure.server_name"),
     20: Cause(C, False, "failure.metalink"),
     21: Cause(O, True, "failure.ftp"),
     22: Cause(O, True, "failure.response"),
@@ -79,10 +104,10 @@ CAUSES: dict[int, Cause] = {
     25: Cause(C, False, "failure.torrent"),
     26: Cause(C, False, "failure.torrent_damaged"),
     27: Cause(C, False, "failure.magnet"),
-    28: Cause(C, False, "failure.option"),
+    BAD_OPTION: Cause(C, False, "failure.option"),
     29: Cause(T, True, "failure.overloaded"),
     31: Cause(N, True, "failure.removed"),
-    32: Cause(C, True, "failure.checksum", restart=True),
+    WRONG_CHECKSUM: Cause(C, True, "failure.checksum", restart=True),
     FILE_SYSTEM_LIMIT: Cause(N, True, "failure.file_system_limit"),
     COPY_FAILED: Cause(O, True, "failure.copy"),
     RANGE_MISMATCH: Cause(C, True, "failure.range_mismatch", restart=True),
@@ -101,11 +126,8 @@ HTTP_CAUSES: dict[int, Cause] = {
 } | dict.fromkeys((502, 504, 521, 522, 523, 524), Cause(T, True, "failure.gateway"))
 
 REFUSED = CAUSES[NO_CONNECTION]
-
 UNTRUSTED = Cause(O, False, "failure.certificate")
-
 HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
-
 UNKNOWN = Cause(O, True, "failure.unknown")
 
 
@@ -139,35 +161,6 @@ def cause(code: int, text: str) -> Cause:
     return CAUSES.get(code, UNKNOWN)
 
 
-MAX_NODES = 3
-"""Different nodes on which a task may fail before the task itself is considered the cause."""
-
-MAX_CRASHING_ATTEMPTS = 2
-"""Attempts in which a task may crash aria2, which stops all downloads of a node. It keeps its partial data, because the node
-may be the cause: a stalled disk looks the same."""
-
-CRASH_WINDOW_MS = 5 * 60_000
-"""A node that is lost this soon after it started a task may have been crashed by it."""
-
-MAX_RETRY_AFTER_MS = 24 * 3_600_000
-"""Longest wait that an origin can ask for."""
-
-MAX_OUTAGE_MS = 24 * 3_600_000
-"""How long tasks are retried while their server is busy or unreachable. A wrong host name looks the same."""
-
-MIN_DELAY_MS = 1_000
-"""Shortest delay before any retry, whatever the settings say."""
-
-MIN_PROGRESS = 1_048_576
-"""Bytes that an attempt must get further than all before it for its failure not to count: aria2's smallest piece
-size."""
-
-DEFAULT_SETTINGS = ClusterSettings()
-
-MAX_CONTENT_FAILURES = 2
-"""A wrong checksum is retried once, because the file may have changed during the download, and with each mirror by itself."""
-
-
 def mirror_to_try(task: Task) -> str | None:
     """Return the link to use alone after a wrong checksum: one of the mirrors may have another file, or mix up the parts that
     several connections request. None if the task can use all of them."""
@@ -180,18 +173,6 @@ def had_range_mismatch(task: Task) -> bool:
     return any(failure.code == RANGE_MISMATCH for failure in task.failures)
 
 
-class RetryAt(NamedTuple):
-    """Retry, but not before this time (ms)."""
-
-    not_before: int
-
-
-class GiveUp(NamedTuple):
-    """Fail the task; `reason` is a message for users."""
-
-    reason: str
-
-
 def counts_as_attempt(task: Task, failure: Failure) -> bool:
     """Return whether the failure counts towards `max_attempts`.
 
@@ -202,7 +183,7 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
         return False
     if failure.kind is not FailureKind.ORIGIN:
         return failure.code != RANGE_MISMATCH or had_range_mismatch(task)
-    earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # or the two could alternate forever
+    earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # else the two could alternate forever
     once = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
     return not (once or _advanced(task, failure))
 
@@ -219,11 +200,20 @@ def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: Cluste
     if last is None or not last.since or fetched >= last.fetched + MIN_PROGRESS:
         return at
     # After a long break, for example while the task was paused, the time starts again.
-    return (
-        last.since
-        if at <= max(task.not_before, last.at) + 2 * _to_ms(settings.max_retry_delay) + BACKOFF_RESET_MS
-        else at
-    )
+    longest_break = 2 * _to_ms(settings.max_retry_delay) + BACKOFF_RESET_MS
+    return last.since if at <= max(task.not_before, last.at) + longest_break else at
+
+
+class RetryAt(NamedTuple):
+    """Retry, but not before this time (ms)."""
+
+    not_before: int
+
+
+class GiveUp(NamedTuple):
+    """Fail the task; `reason` is a message for users."""
+
+    reason: str
 
 
 def next_attempt(
@@ -234,11 +224,11 @@ def next_attempt(
     retry_after: int = 0,
     settings: ClusterSettings = DEFAULT_SETTINGS,
     *,
-    silent: int = 0,
+    silent_ms: int = 0,
 ) -> RetryAt | GiveUp:
     """Decide what follows `failure`, which is not yet in `task.failures`.
 
-    `retry_after`: delay in ms that the origin asked for, 0 if none. `silent`: how long (ms) the node had been silent
+    `retry_after`: delay in ms that the origin asked for, 0 if none. `silent_ms`: how long the node had been silent
     when the attempt was released. Every retry passes through here, so none starts without a delay.
     """
     failures = (*task.failures, failure)
@@ -246,13 +236,13 @@ def next_attempt(
         return GiveUp(failure.message)
     if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
         return GiveUp(failure.message)  # the retry has found no other node
-    if sum(f.message.startswith("failure.crashes ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
+    if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:
         return GiveUp(failure.message)
-    if len(killed := {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}) >= MAX_NODES:
+    if len(crashed := {f.node: f for f in failures if 0 <= f.ran < CRASH_WINDOW_MS}) >= MAX_NODES:
         attempts = [
-            message("failure.lost_attempt", reason=f.message, seconds=round(f.ran / 1000)) for f in killed.values()
+            message("failure.lost_attempt", reason=f.message, seconds=round(f.ran / 1000)) for f in crashed.values()
         ]
-        return GiveUp(message("failure.nodes_lost", n=len(killed), attempts=attempts))
+        return GiveUp(message("failure.nodes_lost", n=len(crashed), attempts=attempts))
     if len(nodes := {f.node for f in failures if f.kind is FailureKind.NODE}) >= MAX_NODES:
         return GiveUp(message("failure.on_nodes", n=len(nodes), error=failure.message))
     mirrors = len(task.spec.urls) if failure.code == WRONG_CHECKSUM else 0
@@ -262,18 +252,14 @@ def next_attempt(
     if failure.since and failure.at - failure.since >= MAX_OUTAGE_MS + requested_delay:
         hours = (failure.at - failure.since) // 3_600_000
         return GiveUp(message("failure.hours", hours=hours, error=failure.message))
-    failed_attempts = task.failed_attempts + counts_as_attempt(task, failure)
-    if failed_attempts > task.failed_attempts and failed_attempts >= (task.spec.max_attempts or settings.max_attempts):
-        return GiveUp(
-            failure.message
-            if failed_attempts == 1
-            else message("failure.times", n=failed_attempts, error=failure.message)
-        )
-    similar_failures = (
-        failed_attempts if failed_attempts > task.failed_attempts else sum(f.kind is failure.kind for f in failures)
-    )
+    counts = counts_as_attempt(task, failure)
+    failed_attempts = task.failed_attempts + counts
+    if counts and failed_attempts >= (task.spec.max_attempts or settings.max_attempts):
+        repeated = message("failure.times", n=failed_attempts, error=failure.message)
+        return GiveUp(failure.message if failed_attempts == 1 else repeated)
+    similar_failures = failed_attempts if counts else sum(f.kind is failure.kind for f in failures)
     if failure.kind is FailureKind.LOST:
-        return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent)))
+        return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent_ms)))
     if (failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec)) or _advanced(task, failure):
         similar_failures = 1  # the delay of an unreachable server grows for all its tasks together, see `Outage`
     return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, backoff(similar_failures, jitter, settings)))
@@ -294,9 +280,3 @@ def longest_backoff(settings: ClusterSettings) -> int:
 def _to_ms(seconds: float) -> int:
     """Return the milliseconds, limited because the value comes from the log and may even be NaN."""
     return round(seconds * 1000) if 0 <= seconds <= MAX_RETRY_AFTER_MS / 1000 else MAX_RETRY_AFTER_MS
-
-
-DISK_FULL = 9
-BAD_OPTION = 28
-IO_ERROR = 17
-"""aria2's exit codes, also used for errors that the worker finds itself."""

@@ -164,9 +164,9 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         days=len(snapshot.usage),
         latest_at=snapshot.latest_at,
     )
-    # Rows enter the table in the order of their seq and change in place, so the dict has that order by itself.
-    for rows in _batches(snapshot.tasks.values()):
-        yield TasksPart(rows)
+    # Tasks enter the table in the order of their seq and change in place, so the dict has that order by itself.
+    for tasks in _batches(snapshot.tasks.values()):
+        yield TasksPart(tasks)
     for remembered in _batches(snapshot.recent_proposals.items()):
         yield ProposalsPart(remembered)
     for removed in _batches(snapshot.removed_ids.items()):
@@ -202,8 +202,8 @@ def restore(written: Iterable[Part]) -> ClusterState:
     table.next_seq = head.next_seq
     for part in remaining:
         match part:
-            case TasksPart(rows):
-                for task in rows:
+            case TasksPart(tasks):
+                for task in tasks:
                     if task.id in table.tasks or task.seq in table.order:
                         raise ValueError(f"The snapshot is damaged: it contains task {task.id} twice.")
                     try:
@@ -234,18 +234,18 @@ def restore(written: Iterable[Part]) -> ClusterState:
     return table
 
 
-def unreadable_task(row: Task | TaskIdentity) -> Task:
+def unreadable_task(task: Task | TaskIdentity) -> Task:
     """Return a failed task that replaces one that cannot be indexed; the same on every node."""
     return Task(
-        id=row.id,
+        id=task.id,
         spec=TaskSpec(urls=()),
-        seq=row.seq,
+        seq=task.seq,
         state=TaskState.FAILED,
-        node=row.node,
-        attempt=row.attempt,
+        node=task.node,
+        attempt=task.attempt,
         reason="task.unreadable",
-        created_at=row.created_at,
-        updated_at=row.updated_at,
+        created_at=task.created_at,
+        updated_at=task.updated_at,
     )
 
 
@@ -259,7 +259,7 @@ def unknown_schema(schema: object) -> UnknownSchema:
     )
 
 
-def _batches(rows: Iterable[T]) -> Iterator[list[T]]:
-    left = iter(rows)
+def _batches(items: Iterable[T]) -> Iterator[list[T]]:
+    left = iter(items)
     while batch := list(islice(left, ITEMS_PER_PART)):
         yield batch

@@ -9,15 +9,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import (
-    FINAL,
-    NO_DATA,
-    Task,
-    TaskSpec,
-    TaskState,
-    spec_hash,
-    spec_size,
-)
+from ariacluster.domain.task import FINAL, NO_DATA, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands
 from ariacluster_node.state.cluster_state import ClusterState
@@ -116,7 +108,9 @@ def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: in
 
 
 def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
-    if refusal := _refuse_assignment(state, command, task) or state.move(task, "assign", at, **_placed(task, command)):
+    if refusal := _refuse_assignment(state, command, task) or state.transition(
+        task, "assign", at, **_placed(task, command)
+    ):
         return refusal
     failure_commands.send_probe(state, task, command.node, at)
     return None
@@ -129,7 +123,7 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
         return Refusal("conflict", message("refused.same_node", id=command.task))
     if command.only_if_idle and task.state is TaskState.DOWNLOADING:
         return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
-    return state.move(task, "move", at, **_placed(task, command))
+    return state.transition(task, "move", at, **_placed(task, command))
 
 
 def _refuse_assignment(state: ClusterState, command: Assign | Move, task: Task) -> Outcome:
@@ -168,7 +162,7 @@ def _handoff_done(state: ClusterState, task: Task, _command: HandoffDone, _at: i
 def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
     size = command.size if command.size > 0 else task.size
     if task.state is not TaskState.DOWNLOADING:
-        return state.move(task, "start", at, data_node=task.node, size=size)
+        return state.transition(task, "start", at, data_node=task.node, size=size)
     failure_commands.record_reachable(state, task, at)
     if size != task.size:
         state.put(msgspec.structs.replace(task, size=size))
@@ -180,11 +174,11 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     if task.attempt != command.attempt or task.node is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     reason = task.reason if task.assigned_to else ""
-    over = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
-    if over:
-        state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in over}
+    expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
+    if expired:
+        state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in expired}
     failure_commands.record_reachable(state, task, at)
-    return state.move(
+    return state.transition(
         task,
         "complete",
         at,
@@ -204,14 +198,14 @@ def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier,
     ):
         return Refusal("conflict", message("refused.wrong_node", id=command.task, node=state.name_of(command.node)))
     reason = message("released.completed", n=command.attempt)
-    return state.move(
+    return state.transition(
         task, "complete", at, node=command.node, result=command.result, **NO_DATA, not_before=0, reason=reason
     ) or add_location(state, task.id)
 
 
 def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Outcome:
     due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
-    return state.move(
+    return state.transition(
         task, "release", at, reason=command.message, not_before=due, **(NO_DATA if command.discard else {})
     )
 
@@ -221,26 +215,26 @@ def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> O
         return state.stale_attempt(task, command.attempt)
     others = tuple(node for node in task.spare_nodes if node != command.node)
     reason = message("released.spare", node=state.name_of(command.node))
-    return state.move(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
+    return state.transition(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
 
 
 def _pause(state: ClusterState, task: Task, _command: Pause, at: int) -> Outcome:
-    return state.move(task, "pause", at, reason="", not_before=0)
+    return state.transition(task, "pause", at, reason="", not_before=0)
 
 
 def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outcome:
     due = _not_before(task.spec.not_before, at)
-    return state.move(task, "resume", at, not_before=due) or _forget_outages(state, task)
+    return state.transition(task, "resume", at, not_before=due) or _forget_outages(state, task)
 
 
 def _retry(state: ClusterState, task: Task, _command: Retry, at: int) -> Outcome:
     if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
-        return state.move(without_files(state, task), "redownload", at, **_reset_attempts())
-    return state.move(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
+        return state.transition(without_files(state, task), "redownload", at, **_reset_attempts())
+    return state.transition(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
 
 
 def _forget_outages(state: ClusterState, task: Task) -> Outcome:
-    """A user wants the task now: forget that its origins were unreachable."""
+    """Forget that the task's origins were unreachable, because a user wants it to start now."""
     if not state.outages.keys().isdisjoint(origins := origins_of(task.spec)):
         state.outages = {origin: known for origin, known in state.outages.items() if origin not in origins}
     return None
@@ -255,7 +249,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
     if command.headers is not None:
         spec = msgspec.structs.replace(spec, headers=command.headers)
     # The validator belongs to the old links. The user claims that the file is the same.
-    return state.move(
+    return state.transition(
         task,
         "relink",
         at,
@@ -287,7 +281,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     if command.size is not None:
         fields["size"] = max(0, command.size)
     if task.assigned_to is not None and _must_restart(state, task, new):
-        return state.move(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
+        return state.transition(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
     state.put(msgspec.structs.replace(task, updated_at=at, **fields))
     return None
 
@@ -317,7 +311,7 @@ def _reset_attempts() -> dict[str, Any]:
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
-    return state.move(task, "cancel", at, reason="", not_before=0, **NO_DATA)
+    return state.transition(task, "cancel", at, reason="", not_before=0, **NO_DATA)
 
 
 def _not_before(requested: int, at: int) -> int:

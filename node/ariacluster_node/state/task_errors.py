@@ -1,4 +1,4 @@
-"""Keep an error in the work for one task with that task: log it, show it, and pause that work while the others go on."""
+"""Turn an error in the work for one task into a failed attempt or an event, and pause that work while the others go on."""
 
 import asyncio
 import secrets
@@ -14,19 +14,15 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import shorten
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import (
-    Assign,
-    Command,
-    Fail,
-    Outcome,
-    RecordIncident,
-)
+from ariacluster_node.state.commands import Assign, Command, Fail, Outcome, RecordIncident
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.system.credentials import redact_message
 
 log = structlog.get_logger()
 
+MAX_MESSAGE_CHARS = 1_500
+MAX_ARIA2_CHARS = 1_000
+"""Limits for the message of a failure and for the part of it that aria2 sent: the command must fit into one log entry."""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 60.0
 """Seconds until failed work is tried again. The pause doubles each time."""
@@ -115,15 +111,6 @@ class TaskErrors:
         return [assignment, attempt_failed(task, 0, reason, at_fault=True)]
 
 
-def _now() -> float:
-    return asyncio.get_running_loop().time()
-
-
-MAX_MESSAGE_CHARS = 1_500
-MAX_ARIA2_CHARS = 1_000
-"""Limits for the message of a failure and for the part of it that aria2 sent, for the same reason."""
-
-
 def attempt_failed(
     task: Task,
     code: int,
@@ -140,16 +127,10 @@ def attempt_failed(
     `kind` overrides the cause derived from `code`; `at_fault` blames this node whatever the code. `retry_after` in ms,
     `fetched` in bytes. `permanent`: see `Fail`.
     """
-    kind = FailureKind.NODE if at_fault or code == IO_ERROR else kind or retry.cause(code, reason).kind
-    jitter = secrets.randbelow(1000) / 1000
-    return Fail(
-        task.id,
-        task.attempt,
-        kind,
-        code,
-        shorten(redact_message(reason), MAX_MESSAGE_CHARS),
-        jitter,
-        retry_after,
-        fetched,
-        permanent,
-    )
+    kind = FailureKind.NODE if at_fault or code == retry.IO_ERROR else kind or retry.cause(code, reason).kind
+    reason, jitter = shorten(redact_message(reason), MAX_MESSAGE_CHARS), secrets.randbelow(1000) / 1000
+    return Fail(task.id, task.attempt, kind, code, reason, jitter, retry_after, fetched, permanent)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

@@ -84,17 +84,19 @@ def note_of(command: Command, before: Task | None, after: Task | None) -> Note |
     kind = kind_of(command, before, after)
     if kind is None:
         return None
-    row = after or before
-    assert row is not None
+    task = after or before
+    assert task is not None
     if kind is Kind.TASK_EDITED and before and after:
         old, new = before.spec, after.spec
-        return Note(kind, row, detail=", ".join(n for n in new.__struct_fields__ if getattr(old, n) != getattr(new, n)))
-    if kind is Kind.TASK_COMPLETED and row.locations:
-        return Note(Kind.TASK_COPIED, row, node=row.locations[-1].node)
+        return Note(
+            kind, task, detail=", ".join(n for n in new.__struct_fields__ if getattr(old, n) != getattr(new, n))
+        )
+    if kind is Kind.TASK_COMPLETED and task.locations:
+        return Note(Kind.TASK_COPIED, task, node=task.locations[-1].node)
     if kind not in NODE_KINDS:
-        return Note(kind, row)
-    return Note(kind, row, node=row.node or "", detail=_detail(row) if after else "")
+        return Note(kind, task)
+    return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")
 
 
-def _detail(row: Task) -> str:
-    return row.reason if row.state in ASSIGNED or row.state in (TaskState.PENDING, TaskState.FAILED) else ""
+def _detail(task: Task) -> str:
+    return task.reason if task.state in ASSIGNED or task.state in (TaskState.PENDING, TaskState.FAILED) else ""

@@ -37,7 +37,7 @@ def cause_of(download: Download) -> retry.Cause:
 
 def aria2_crashed(task: Task, crashes: int) -> Fail:
     """Build the failure of a task that crashed aria2c `crashes` times on this node."""
-    return attempt_failed(task, 0, message("failure.crashes", n=crashes), at_fault=True)
+    return attempt_failed(task, 0, message(retry.CRASHED_ARIA2, n=crashes), at_fault=True)
 
 
 def got_web_page(task: Task, *, fetched: int = 0) -> Fail:

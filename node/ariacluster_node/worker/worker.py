@@ -276,7 +276,7 @@ class Worker:
         for task in assigned:
             if known.get(task.id) is not task.spec:
                 try:
-                    task_validation.check_row(task.id, self._secrets.decrypt(task.spec))
+                    task_validation.check_before_download(task.id, self._secrets.decrypt(task.spec))
                 except InvalidInput as error:
                     log.warning("task refused", task=task.id, field=error.field, reason=error.detail)
                     refused.append(attempt_failed(task, BAD_OPTION, error.message))

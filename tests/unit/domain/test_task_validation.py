@@ -417,6 +417,6 @@ def test_validated_task_passes_validation_again() -> None:
         headers=["Authorization: Bearer x"],
         checksum="sha256=" + "a" * 64,
     )
-    task_validation.check_row("0123456789abcdef", spec)
+    task_validation.check_before_download("0123456789abcdef", spec)
     with pytest.raises(InvalidInput):
-        task_validation.check_row("../../../x", spec)
+        task_validation.check_before_download("../../../x", spec)
