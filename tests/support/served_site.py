@@ -180,8 +180,15 @@ class ServedSite(FakeSite):
         downloader = self.nodes[node].downloader
         await until(lambda: task in downloader.jobs)
         downloader.progress(task, done, total, speed=speed)
-        show = self.leader().task_actions.show
-        await until(lambda: (show(task).status, show(task).completed_bytes) == ("downloading", done))
+
+        def is_shown() -> bool:
+            # Progress causes no event, so the worker and its heartbeat would each take up to a second.
+            self.nodes[node].worker._wake()
+            self.nodes[node].heartbeats._wake()
+            shown = self.leader().task_actions.show(task)
+            return (shown.status, shown.completed_bytes) == ("downloading", done)
+
+        await until(is_shown)
 
     async def complete(self, task: str, size: int = 1, *paths: str, node: str = "alpha") -> None:
         """Complete the task with files of `size` bytes each; by default one, with the task's name."""

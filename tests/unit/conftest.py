@@ -8,16 +8,13 @@ from structlog.testing import capture_logs
 
 from ariacluster.cli.main import main
 from ariacluster.client.client import NodeClient
-from ariacluster_node.worker import heartbeats, worker
 from tests.support.cli import Ran, Run
 from tests.support.served_site import ServedApi, ServedSite, served_site
 
 
 @pytest.fixture
-async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ServedSite]:
+async def site() -> AsyncIterator[ServedSite]:
     """A cluster of the node `alpha`, in which only the test assigns tasks."""
-    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 0.02)
-    monkeypatch.setattr(heartbeats, "REPORT_PERIOD", 0.02)
     with capture_logs():  # the node's log would mix with the output of the CLI
         async with served_site("alpha", scheduling=False) as site:
             yield site
