@@ -18,9 +18,9 @@ import asyncio, json, socket, struct, structlog, sys
 import aiohttp
 from aiohttp import web
 from zeroconf import DNSIncoming
-from ariacluster.domain.cluster_choice import NodeInfo
-from ariacluster_node import listening_sockets
-from ariacluster_node.adapters.mdns import discovery as module
+from ariacluster_node.system.node_info import NodeInfo
+from ariacluster_node.system import listening_sockets
+from ariacluster_node.cluster.mdns import discovery as module
 
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 module.REFRESH_INTERVAL_S = 0.3
