@@ -69,13 +69,15 @@ from ariacluster_node.tasks.query import TaskIndex, TaskQuery
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.actions import ActionRunner
-from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
+from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
+from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.heartbeats import Heartbeats
 from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker
 

@@ -18,7 +18,17 @@ from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
-from ariacluster_node.worker.actual_state import PreparedTask
+from ariacluster_node.worker.aria2_state import PreparedTask
+from ariacluster_node.worker.attempt_results import (
+    Outcome,
+    cause_of,
+    copy_failed,
+    download_failed,
+    file_info_command,
+    filled_disk,
+    got_web_page,
+    outcome_of,
+)
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.origin_checks import CheckKind, expired, file_changed, is_up_to_date
@@ -37,16 +47,6 @@ from ariacluster_node.worker.reconcile import (
     StopTransfer,
     batch_by_kind,
     task_of,
-)
-from ariacluster_node.worker.reports import (
-    Outcome,
-    cause_of,
-    copy_failed,
-    download_failed,
-    file_info_command,
-    filled_disk,
-    got_web_page,
-    outcome_of,
 )
 
 log = structlog.get_logger()

@@ -1,6 +1,7 @@
-"""Complete finished downloads: reject error pages, publish the files, and report them."""
+"""Complete finished downloads: reject error pages, publish the files, report them, and measure their rate."""
 
 import asyncio
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -16,10 +17,16 @@ from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
+from ariacluster_node.worker.attempt_results import (
+    Outcome,
+    attempt_completed,
+    completed_earlier,
+    got_web_page,
+    outcome_of,
+)
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.origin_checks import CheckKind
 from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
-from ariacluster_node.worker.reports import Outcome, attempt_completed, completed_earlier, got_web_page, outcome_of
 
 log = structlog.get_logger()
 
@@ -31,6 +38,10 @@ CLAIM_TIMEOUT_S = 2.0
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 300.0
 """Seconds until a failed publication is tried again. The pause doubles each time."""
+
+AVERAGING_S = 2.0
+"""Time constant of the moving average, in seconds. As long as `placement.PREFETCH_S`, so that each completion lets a node
+prefetch one more task, as in TCP's slow start."""
 
 
 class Postponed(NamedTuple):
@@ -174,3 +185,14 @@ class Completion:
             return [completed_earlier(task, receipt, self._replica.node_id)]
         self._staging.mark_rejected(task.id)
         return []
+
+
+class CompletionRate(NamedTuple):
+    """Exponential moving average of completed tasks per second. `at`: monotonic time of the last update (seconds)."""
+
+    rate: float = 0.0
+    at: float = 0.0
+
+    def updated(self, ended: int, now: float) -> "CompletionRate":
+        """Return the rate after `ended` more completions."""
+        return CompletionRate(self.rate * math.exp(-max(0.0, now - self.at) / AVERAGING_S) + ended / AVERAGING_S, now)

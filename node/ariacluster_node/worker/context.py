@@ -6,9 +6,11 @@ from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
-from ariacluster_node.worker.actual_state import Aria2State, HealthMonitor, StagingIndex
+from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.handoff import HandoffTarget
+from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.origin_checks import BackgroundChecks
+from ariacluster_node.worker.staging_index import StagingIndex
 
 
 @dataclass(frozen=True, kw_only=True)

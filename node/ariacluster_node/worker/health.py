@@ -1,10 +1,20 @@
-"""Decide whether disk space, download folder and aria2 let this node download, and how fast it completes tasks."""
+"""Decide whether disk space, download folder and aria2 let this node download."""
 
-import math
+from collections.abc import Callable
 from typing import NamedTuple
 
+import structlog
+
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster.messages import message
 from ariacluster.units import format_size
+from ariacluster_node.storage.interface import DownloadStorage
+from ariacluster_node.system.machine import Machine
+
+log = structlog.get_logger()
+
+CHECK_INTERVAL_S = 1.0
+"""Seconds between checks of folder and disk. Rounds can be much more frequent."""
 
 FULL_DIVISOR = 4
 """The disk counts as full when less than this fraction (1/4) of the reserved space is free: the node must be able to
@@ -53,17 +63,48 @@ class NodeHealth(NamedTuple):
         return NodeHealth(problem, low or full or persistent, full, low, since)
 
 
-AVERAGING_S = 2.0
-"""Time constant of the moving average, in seconds. As long as `placement.PREFETCH_S`, so that each completion lets a node
-prefetch one more task, as in TCP's slow start."""
+class HealthMonitor:
+    """Checks the download folder and the disk. `health` is the result of the last check. `clock` returns monotonic
+    seconds."""
 
+    def __init__(self, folders: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
+        self.health = NodeHealth()
+        self._folders = folders
+        self._machine = machine
+        self._checked_at = float("-inf")
+        self._problem = ""
+        self._free: int | None = None
+        self._clock = clock
 
-class CompletionRate(NamedTuple):
-    """Exponential moving average of completed tasks per second. `at`: monotonic time of the last update (seconds)."""
+    @property
+    def writable(self) -> bool:
+        """Whether downloads may write to the folder. If not, they are stopped and resumed later."""
+        return not self._problem and not self.health.full
 
-    rate: float = 0.0
-    at: float = 0.0
+    async def check_folder(self) -> bool:
+        """Check the folder now, after an error that it may have caused."""
+        self._problem = await self._folders.problem()
+        return not self._problem
 
-    def updated(self, ended: int, now: float) -> "CompletionRate":
-        """Return the rate after `ended` more completions."""
-        return CompletionRate(self.rate * math.exp(-max(0.0, now - self.at) / AVERAGING_S) + ended / AVERAGING_S, now)
+    @property
+    def free(self) -> int:
+        """Free bytes on the disk; 0 if unknown."""
+        return self._free or 0
+
+    async def check(self, fault: str, settings: ClusterSettings, *, force: bool = False) -> NodeHealth:
+        """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
+        interval."""
+        if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
+            is_usable = await self.check_folder()
+            stats = await self._machine.stats()
+            # If the folder is missing, these may be the numbers of the disk below its mount point.
+            # Zero free bytes still mean a full disk.
+            known = stats.disk_total and (is_usable or not stats.disk_free)
+            self._free = stats.disk_free if known else None
+            self._checked_at = now
+        before = self.health
+        self.health = before.update(fault or self._problem, self._free, settings.min_free, now)
+        if self.health.full != before.full:
+            event = "disk full" if self.health.full else "disk has free space again"
+            log.warning(event, free=self._free, min_free=settings.min_free)
+        return self.health

@@ -1,4 +1,4 @@
-"""Ask origin servers whether a file has changed or its link has expired.
+"""Slow checks beside the worker's rounds: has a file changed at its origin, has its link expired, has it reached the disk?
 
 A link is requested only if some node has bytes of its file. Until then aria2 makes all requests, because any link may work
 only once.
@@ -22,7 +22,6 @@ from ariacluster_node.worker.reconcile import content_hash
 
 log = structlog.get_logger()
 
-
 CHECK_TIMEOUT_S = 5.0
 """Seconds to wait for a server. Without an answer, the task continues unchecked."""
 
@@ -44,6 +43,28 @@ class CheckResult(NamedTuple):
 
     probe: Probe | None
     away: bool = False
+
+
+class DecryptingOriginProbe:
+    """An `OriginProbe` that decrypts the credentials of a task before it asks its servers."""
+
+    def __init__(self, origins: OriginProbe, secrets: CredentialStore) -> None:
+        self._origins = origins
+        self._secrets = secrets
+
+    async def probe(
+        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
+    ) -> Probe | None:
+        try:
+            return await self._origins.probe(
+                self._secrets.decrypt(spec), skip_head=skip_head, local_servers=local_servers
+            )
+        except AriaClusterError as error:
+            log.info("origin check skipped", reason=error.detail)
+            return None
+
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
+        return await self._origins.is_unreachable(spec, local_servers=local_servers)
 
 
 class BackgroundChecks:
@@ -147,25 +168,3 @@ def expired(task: Task, probe: Probe | None) -> bool:
     return probe.is_empty or (
         has_file_info(probe) and error_pages.replaces(task, probe.media_type, probe.size, redirected=probe.redirected)
     )
-
-
-class DecryptingOriginProbe:
-    """An `OriginProbe` that decrypts the credentials of a task before it asks its servers."""
-
-    def __init__(self, origins: OriginProbe, secrets: CredentialStore) -> None:
-        self._origins = origins
-        self._secrets = secrets
-
-    async def probe(
-        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
-    ) -> Probe | None:
-        try:
-            return await self._origins.probe(
-                self._secrets.decrypt(spec), skip_head=skip_head, local_servers=local_servers
-            )
-        except AriaClusterError as error:
-            log.info("origin check skipped", reason=error.detail)
-            return None
-
-    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
-        return await self._origins.is_unreachable(spec, local_servers=local_servers)

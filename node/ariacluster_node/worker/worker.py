@@ -25,11 +25,11 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.status_report import Progress
-from ariacluster_node.worker import reconcile
-from ariacluster_node.worker import reports as worker_reports
+from ariacluster_node.worker import attempt_results, reconcile
 from ariacluster_node.worker.actions import ActionRunner
+from ariacluster_node.worker.completion import CompletionRate
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.health import CompletionRate, NodeHealth
+from ariacluster_node.worker.health import NodeHealth
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -390,7 +390,7 @@ class Worker:
         for run, crashes in self._aria2.crashing:
             if (task := tasks.get(run)) is not None:
                 log.error("download crashes aria2", task=run.task_id, ends=crashes)
-                commands.append(worker_reports.aria2_crashed(task, crashes))
+                commands.append(attempt_results.aria2_crashed(task, crashes))
         return commands
 
     def _fail_largest_unsized(self, rows: Sequence[Task]) -> list[Command]:
@@ -402,7 +402,7 @@ class Worker:
         if not self._condition.full or not unsized or (largest := max(unsized))[0] <= self._health.free:
             return []
         log.warning("a download without a known size filled the disk", task=largest[1], bytes=largest[0])
-        return [worker_reports.filled_disk(largest[2], largest[0])]
+        return [attempt_results.filled_disk(largest[2], largest[0])]
 
     @property
     def _condition(self) -> NodeHealth:
@@ -411,7 +411,7 @@ class Worker:
 
 def _failed_by_node(download: Download) -> bool:
     """Return whether the download failed because of a problem with this node."""
-    return download.status == "error" and worker_reports.cause_of(download).kind is FailureKind.NODE
+    return download.status == "error" and attempt_results.cause_of(download).kind is FailureKind.NODE
 
 
 def _now() -> float:

@@ -1,6 +1,6 @@
 import pytest
 
-from ariacluster_node.worker.health import AVERAGING_S, CompletionRate
+from ariacluster_node.worker.completion import AVERAGING_S, CompletionRate
 
 
 def test_steady_completions_give_a_rate_per_second() -> None:

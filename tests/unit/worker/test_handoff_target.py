@@ -10,8 +10,8 @@ import pytest
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.state.commands import Assign, Cancel, Move, Release, Start, Submit, Unregister
 from ariacluster_node.storage.interface import Partial, PartialFile
-from ariacluster_node.worker import actual_state
 from ariacluster_node.worker import handoff as room
+from ariacluster_node.worker import health
 from ariacluster_node.worker import worker as worker_module
 from tests.support.fake_peer_client import FakePeerClient
 from tests.support.fake_site import SPEC, FakeSite, SiteNode, until, working
@@ -23,7 +23,7 @@ CONTROL = b"control"
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
-    monkeypatch.setattr(actual_state, "CHECK_INTERVAL_S", 0.005)
+    monkeypatch.setattr(health, "CHECK_INTERVAL_S", 0.005)
     monkeypatch.setattr(room, "RETRY_DELAY_S", 0.005)
 
 

@@ -2,7 +2,7 @@ import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.storage.interface import StagingFolder
-from ariacluster_node.worker.actual_state import RESCAN_INTERVAL_S, StagingIndex
+from ariacluster_node.worker.staging_index import RESCAN_INTERVAL_S, StagingIndex
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_downloads import FakeDownloadStorage
 from tests.support.single_calls import discard, publish

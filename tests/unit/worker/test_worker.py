@@ -36,9 +36,9 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker import actual_state, completion, health, origin_checks
+from ariacluster_node.worker import completion, health, origin_checks, staging_index
 from ariacluster_node.worker import worker as worker_module
-from ariacluster_node.worker.reports import aria2_crashed
+from ariacluster_node.worker.attempt_results import aria2_crashed
 from tests.support import processes
 from tests.support.control_file import control_file
 from tests.support.fake_origins import FakeOriginProbe
@@ -52,7 +52,7 @@ STALE = "Released: it was not heard."
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
-    monkeypatch.setattr(actual_state, "CHECK_INTERVAL_S", 0.005)
+    monkeypatch.setattr(health, "CHECK_INTERVAL_S", 0.005)
 
 
 @pytest.fixture
@@ -996,14 +996,14 @@ async def test_missing_staging_folder_is_noticed(site: FakeSite, monkeypatch: py
         del node.storage.staging[A]
         await rounds(node)
         assert len(node.downloader.added) == 2, "it does not scan constantly"
-        monkeypatch.setattr(actual_state, "RESCAN_INTERVAL_S", 0.01)
+        monkeypatch.setattr(staging_index, "RESCAN_INTERVAL_S", 0.01)
         await until(lambda: A in node.storage.staging and A in node.downloader.jobs)
         await rounds(node)
     assert [job.gid for job in node.downloader.added] == [A, B, A]
 
 
 async def test_abandoned_staging_folder_is_deleted(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actual_state, "RESCAN_INTERVAL_S", 0.01)
+    monkeypatch.setattr(staging_index, "RESCAN_INTERVAL_S", 0.01)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)

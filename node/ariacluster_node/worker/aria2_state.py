@@ -1,14 +1,13 @@
-"""The actual state of this node: aria2, staging folders and disk."""
+"""The worker's view of aria2: its downloads and their attempts. Turns tasks into jobs, applies limits, and notices crashes."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, TaskGuard, Unavailable
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Task
@@ -17,10 +16,7 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, 
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state import retry
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.storage.interface import DownloadStorage, StagingFolder
-from ariacluster_node.system.machine import Machine
 from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.health import NodeHealth
 from ariacluster_node.worker.reconcile import corrected_order
 
 log = structlog.get_logger()
@@ -215,122 +211,3 @@ class Aria2State:
                 await self._downloader.set_limits(limits)
             except Unavailable as error:
                 log.info("limits deferred until aria2 restarts", reason=error.detail)
-
-
-RESCAN_INTERVAL_S = 60.0
-"""Seconds between scans, in case a person changed the folders."""
-
-
-class StagingIndex:
-    """Known staging folders. `clock` returns monotonic seconds."""
-
-    def __init__(self, folders: DownloadStorage, clock: Callable[[], float]) -> None:
-        self._folders = folders
-        self._clock = clock
-        self._entries: dict[str, StagingFolder] | None = None
-        self._scanned_at = 0.0
-        self.spares: dict[str, int] = {}
-        """See `StatusReport.spares`."""
-
-    @property
-    def entries(self) -> dict[str, StagingFolder]:
-        """Staging folders by task id. Callers update it when they change a folder."""
-        assert self._entries is not None  # a plan is made only from known folders
-        return self._entries
-
-    @property
-    def is_scanned(self) -> bool:
-        return self._entries is not None
-
-    @property
-    def is_due(self) -> bool:
-        """Whether it is time for a scan."""
-        return self._entries is None or self._clock() - self._scanned_at >= RESCAN_INTERVAL_S
-
-    def invalidate(self) -> None:
-        """Make a scan due: the disk was missing, so the entries may be wrong."""
-        self._scanned_at = float("-inf")
-
-    def forget(self) -> None:
-        """Drop all entries: an interrupted action may have left them wrong."""
-        self._entries = None
-
-    async def scan(self, arriving: Iterable[str]) -> None:
-        """Scan the staging folders. `arriving` tasks, which are being transferred here, get an entry even before they
-        have a folder. If the disk fails, the old entries stay; without any, `Unavailable` is raised."""
-        self._scanned_at = self._clock()
-        try:
-            found = await self._folders.list_staging()
-        except Unavailable as error:
-            if self._entries is None:
-                raise
-            log.warning("staging scan failed", reason=error.detail)
-            return
-        refused = {
-            task_id: known for task_id, known in (self._entries or {}).items() if known.is_rejected and task_id in found
-        }
-        self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | refused
-
-    async def measure_spares(self, task_ids: Sequence[str], guard: TaskGuard = nullcontext) -> None:
-        """Set `spares` to the partial downloads of these tasks. Nothing writes to them, so each is measured once."""
-        self.spares = {task_id: self.spares[task_id] for task_id in task_ids if task_id in self.spares}
-        for task_id in task_ids:
-            if task_id not in self.spares:
-                with guard(task_id), suppress(Unavailable):
-                    self.spares[task_id] = await self._folders.completed_bytes(task_id)
-
-    def mark_rejected(self, task_id: str) -> None:
-        """Note that the published files don't complete the task."""
-        if task_id in self.entries:
-            self.entries[task_id] = self.entries[task_id]._replace(is_rejected=True)
-
-
-CHECK_INTERVAL_S = 1.0
-"""Seconds between checks of folder and disk. Rounds can be much more frequent."""
-
-
-class HealthMonitor:
-    """Checks the download folder and the disk. `health` is the result of the last check. `clock` returns monotonic
-    seconds."""
-
-    def __init__(self, folders: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
-        self.health = NodeHealth()
-        self._folders = folders
-        self._machine = machine
-        self._checked_at = float("-inf")
-        self._problem = ""
-        self._free: int | None = None
-        self._clock = clock
-
-    @property
-    def writable(self) -> bool:
-        """Whether downloads may write to the folder. If not, they are stopped and resumed later."""
-        return not self._problem and not self.health.full
-
-    async def check_folder(self) -> bool:
-        """Check the folder now, after an error that it may have caused."""
-        self._problem = await self._folders.problem()
-        return not self._problem
-
-    @property
-    def free(self) -> int:
-        """Free bytes on the disk; 0 if unknown."""
-        return self._free or 0
-
-    async def check(self, fault: str, settings: ClusterSettings, *, force: bool = False) -> NodeHealth:
-        """Update `health`. `fault` describes what is wrong with aria2; empty if nothing is. `force` ignores the check
-        interval."""
-        if (now := self._clock()) - self._checked_at >= CHECK_INTERVAL_S or force:
-            is_usable = await self.check_folder()
-            stats = await self._machine.stats()
-            # If the folder is missing, these may be the numbers of the disk below its mount point.
-            # Zero free bytes still mean a full disk.
-            known = stats.disk_total and (is_usable or not stats.disk_free)
-            self._free = stats.disk_free if known else None
-            self._checked_at = now
-        before = self.health
-        self.health = before.update(fault or self._problem, self._free, settings.min_free, now)
-        if self.health.full != before.full:
-            event = "disk full" if self.health.full else "disk has free space again"
-            log.warning(event, free=self._free, min_free=settings.min_free)
-        return self.health
