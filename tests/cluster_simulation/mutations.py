@@ -76,7 +76,7 @@ def _ignores_late_results(patch: pytest.MonkeyPatch) -> None:
 def _ignores_receipts(patch: pytest.MonkeyPatch) -> None:
     def plan(
         node: str,
-        rows: Iterable[Task],
+        assigned: Iterable[Task],
         downloads: Any,
         attempts: Any,
         staged: Mapping[str, StagingFolder],
@@ -84,7 +84,7 @@ def _ignores_receipts(patch: pytest.MonkeyPatch) -> None:
         **named: Any,
     ) -> list[Action]:
         bare = {task_id: StagingFolder(None) for task_id in staged}
-        return reconcile.plan(node, rows, downloads, attempts, bare, *rest, **named)
+        return reconcile.plan(node, assigned, downloads, attempts, bare, *rest, **named)
 
     _plan(patch, plan)
 

@@ -196,7 +196,7 @@ async def handoff_target(run: Handoff, monkeypatch: pytest.MonkeyPatch) -> Hando
     """The service that fetches partial downloads, with small blocks and short timeouts."""
     monkeypatch.setattr(handoff, "RETRY_DELAY_S", 0.005)
     monkeypatch.setattr(handoff, "STALL_TIMEOUT_S", 0.3)
-    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK_SIZE"):
+    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK"):
         monkeypatch.setattr(handoff, block, 50_000)
     monkeypatch.setattr(handoff._Transfer, "_api_address", lambda _: run.api_address)
     return HandoffTarget(run.target.replica, run.target_folders, run.peers)

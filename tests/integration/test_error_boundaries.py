@@ -16,7 +16,7 @@ import pytest
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
 from ariacluster.domain.metalink import MAX_FILES, V4
 from ariacluster_node.storage.safe_paths import remove
-from ariacluster_node.worker.completion import SMALL_FILE
+from ariacluster_node.worker.completion import SMALL_FILE_BYTES
 from tests.integration.test_copies import stored_on
 from tests.integration.test_files import fetch
 from tests.support import faulty_node, nodes, origin, torrent
@@ -48,7 +48,7 @@ async def test_unexpected_error_stays_with_its_task(tmp_path: Path) -> None:
         special = {"copy": {"deliver_to": two.name}, "place": {"deliver_to": two.name}}
         tasks = {}
         for name in (name for step in steps for name in (step, f"beside-{step}")):
-            url = web.url(f"/bytes/{SMALL_FILE + 1 if name == 'flush' else 100}/{name}")
+            url = web.url(f"/bytes/{SMALL_FILE_BYTES + 1 if name == 'flush' else 100}/{name}")
             tasks[name] = (await add(one, url=url, node=one.name, paused=True, **special.get(name, {})))["id"]
         # Together, so that they share batches.
         await asyncio.gather(*(one.post(f"/tasks/{task_id}/resume") for task_id in tasks.values()))

@@ -91,15 +91,15 @@ def _remember_names(original: Any, replica: Replica, *args: Any) -> None:
     _names.update((task.id, name_of(task)) for task in replica.table.tasks.values() if not task.spec.copy_of)
 
 
-def _plan_named_action(original: Any, me: str, rows: Any, *args: Any, **options: Any) -> list[reconcile.Action]:
+def _plan_named_action(original: Any, me: str, tasks: Any, *args: Any, **options: Any) -> list[reconcile.Action]:
     """Plan the action whose name a task has, because some are rare."""
     kinds: dict[str, Any] = ACTIONS | {"transfer": reconcile.StartTransfer}
     actions = []
-    for task in rows:
+    for task in tasks:
         if kind := kinds.get(_names.get(task.id, "")):
             fields = {"task": task, "task_id": task.id, "gid": task.id}
             actions.append(kind(*map(fields.get, kind._fields)))
-    return [*actions, *original(me, [task for task in rows if _names.get(task.id) not in kinds], *args, **options)]
+    return [*actions, *original(me, [task for task in tasks if _names.get(task.id) not in kinds], *args, **options)]
 
 
 def _break_actions(original: Any, runner: ActionRunner, *args: Any, **options: Any) -> None:

@@ -131,10 +131,10 @@ class CopyScheduler:
 class CopyAudit:
     """Reports the files that were deleted from this node's disk although their task asks for a number of copies."""
 
-    def __init__(self, replica: Replica, published_files: PublishedFiles, folders: DownloadStorage) -> None:
+    def __init__(self, replica: Replica, published_files: PublishedFiles, storage: DownloadStorage) -> None:
         self._replica = replica
         self._published_files = published_files
-        self._folders = folders
+        self._storage = storage
         self._errors = TaskErrors(replica)
 
     async def run(self) -> None:
@@ -160,6 +160,6 @@ class CopyAudit:
                 continue
             files = await self._published_files.files_of(location.key)
             # While the disk is not mounted, all files are missing.
-            if any(file.available < file.length for file in files) and not await self._folders.problem():
+            if any(file.available < file.length for file in files) and not await self._storage.problem():
                 log.warning("copy lost", task=task_id)
                 await self._replica.change(DropLocation(task_id, location.key))

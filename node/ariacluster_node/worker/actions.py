@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -31,7 +31,7 @@ from ariacluster_node.worker.attempt_results import (
 )
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.origin_checks import CheckKind, expired, file_changed, is_up_to_date
+from ariacluster_node.worker.origin_checks import CheckKind, file_changed, is_up_to_date, link_expired
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -56,6 +56,13 @@ AMBIGUOUS_ERRORS = frozenset({1, 2, 6, 8, retry.UNKNOWN_HOST, retry.NO_CONNECTIO
 file, or it returns a page in its place."""
 
 
+class PlanResult(NamedTuple):
+    """`commands`: the results to report. `error`: the first one that concerns the node or the cluster."""
+
+    commands: list[Command]
+    error: AriaClusterError | None
+
+
 class ActionRunner:
     """Carries out the actions of the worker's plan. Remembers only which downloads were resumed, and which batches
     have failed."""
@@ -64,7 +71,7 @@ class ActionRunner:
         self._errors = context.errors
         self._replica = context.replica
         self._aria2 = context.aria2
-        self._folders = context.storage
+        self._storage = context.storage
         self._staging = context.staging
         self._health = context.health
         self._checks = context.checks
@@ -95,16 +102,16 @@ class ActionRunner:
         self._resumed = {task_id: name for task_id, name in self._resumed.items() if task_id in kept}
         self._completion.forget_deleted()
 
-    async def carry_out(self, plan: Sequence[Action]) -> tuple[list[Command], AriaClusterError | None]:
-        """Carry out the actions in batches. Return the commands for the table, and the first error that concerns the node
-        or the cluster. An error ends only the actions of its own task."""
+    async def carry_out(self, plan: Sequence[Action]) -> PlanResult:
+        """Carry out the actions in batches. An error ends only the actions of its own task."""
         now = asyncio.get_running_loop().time()
         self._suspects = {task_id: until for task_id, until in self._suspects.items() if until > now}
         async with asyncio.TaskGroup() as group:
             runs = [group.create_task(self._run_chains(batch)) for batch in batch_by_kind(plan, alone=self._suspects)]
         outcomes = [outcome for run in runs for outcome in run.result()]
         commands = [command for outcome in outcomes if isinstance(outcome, list) for command in outcome]
-        return commands, next((outcome for outcome in outcomes if isinstance(outcome, AriaClusterError)), None)
+        error = next((outcome for outcome in outcomes if isinstance(outcome, AriaClusterError)), None)
+        return PlanResult(commands, error)
 
     async def _run_chains(self, chains: Sequence[Sequence[Action]]) -> list[Outcome]:
         """Carry out chains of actions, all with the same sequence of kinds, step by step."""
@@ -135,11 +142,11 @@ class ActionRunner:
                 log.exception("batch failed", work=kind.__name__, tasks=len(step))
             return []
         for task_id, outcome in zip(task_ids, outcomes, strict=True):
-            if isinstance(outcome, AriaClusterError) and self._is_of_task(outcome, kind):
+            if isinstance(outcome, AriaClusterError) and self._is_caused_by_task(outcome, kind):
                 self._errors.record(task_id, kind.__name__, outcome)
         return outcomes
 
-    def _is_of_task(self, error: AriaClusterError, kind: type) -> bool:
+    def _is_caused_by_task(self, error: AriaClusterError, kind: type) -> bool:
         """Return whether the task has caused the error. Work that waits for aria2, the disk or a leader is not paused."""
         if kind is DeleteFiles:
             return self._health.writable
@@ -153,13 +160,13 @@ class ActionRunner:
         plain = [action for action in actions if action.task.spec.document is None]
         parts = [plain, *([action] for action in actions if action.task.spec.document is not None)]
         async with asyncio.TaskGroup() as group:
-            jobs = [group.create_task(self._add_batch(part)) for part in parts if part]
-        outcomes = {task_id: outcome for work in jobs for task_id, outcome in work.result().items()}
+            runs = [group.create_task(self._add_batch(part)) for part in parts if part]
+        outcomes = {task_id: outcome for run in runs for task_id, outcome in run.result().items()}
         return [outcomes[action.task.id] for action in actions]
 
     async def _add_batch(self, actions: Sequence[AddDownload]) -> dict[str, Outcome]:
         outcomes: dict[str, Outcome] = {}
-        started: list[tuple[Task, bool]] = []
+        started: list[AddDownload] = []
         for task, discard_existing in actions:
             outcomes[task.id] = []
             resumes = not discard_existing and task.id in self._staging.entries and bool(task.size or task.validator)
@@ -171,13 +178,13 @@ class ActionRunner:
                 answer = self._checks.result(CheckKind.START, task)
                 if answer is None:
                     continue
-                if expired(task, answer.probe):
+                if link_expired(task, answer.probe):
                     outcomes[task.id] = [got_web_page(task)]
                     continue
                 if (probe := answer.probe) and file_changed(task, probe):
                     log.warning("file changed at origin", task=task.id, size=probe.size, validator=probe.validator)
                     discard_existing, outcomes[task.id] = True, [file_info_command(task, probe.size, probe.validator)]
-            started.append((task, discard_existing))
+            started.append(AddDownload(task, discard_existing))
         for (task, _), outcome in zip(started, await self._start_downloads(started), strict=True):
             commands = outcomes[task.id]
             assert isinstance(commands, list)
@@ -198,17 +205,16 @@ class ActionRunner:
             return True, [file_info_command(task, probe.size, probe.validator)]
         return False, [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
 
-    async def _start_downloads(self, jobs: Sequence[tuple[Task, bool]]) -> list[Outcome]:
-        """Start tasks; the flag of each tells whether to delete its partial files first. Tasks that were reassigned
-        meanwhile are left alone, as another node may be reading their files."""
+    async def _start_downloads(self, actions: Sequence[AddDownload]) -> list[Outcome]:
+        """Start tasks. Those that were reassigned meanwhile are left alone, as another node may be reading their files."""
         outcomes: dict[str, Outcome] = {}
-        mine = [(task, discard_existing) for task, discard_existing in jobs if self._replica.is_assigned_here(task)]
+        mine = [action for action in actions if self._replica.is_assigned_here(action.task)]
         resumes = {
             task.id for task, discard_existing in mine if not discard_existing and task.id in self._staging.entries
         }
         ready: list[PreparedTask] = []
         folders = (
-            await self._folders.open_all([OpenRequest(task.id, discard_existing) for task, discard_existing in mine])
+            await self._storage.open_all([OpenRequest(task.id, discard_existing) for task, discard_existing in mine])
             if mine
             else []
         )
@@ -227,25 +233,25 @@ class ActionRunner:
                 outcomes[task.id] = error
                 continue
             ready.append(PreparedTask(task, folder, self._resumed.get(task.id)))
-        ready = [begin for begin in ready if self._replica.is_assigned_here(begin.task)]
+        ready = [prepared for prepared in ready if self._replica.is_assigned_here(prepared.task)]
         errors = await self._aria2.add_all(ready) if ready else []
         for (task, *_), refusal in zip(ready, errors, strict=True):
             if isinstance(refusal, InvalidInput):
                 outcomes[task.id] = [attempt_failed(task, BAD_OPTION, refusal.message)]
-            elif isinstance(refusal, NotFound):  # waits like a task whose server is unreachable
+            elif isinstance(refusal, NotFound):  # no node has its document now; wait as for an unreachable server
                 outcomes[task.id] = [attempt_failed(task, 1, refusal.message, kind=FailureKind.UNREACHABLE)]
             elif refusal is not None:
                 outcomes[task.id] = refusal
             else:
                 log_added = log.info if task.id in resumes else log.debug
                 log_added("download added", task=task.id, attempt=task.attempt, resume=task.id in resumes)
-        return [outcomes.get(task.id, []) for task, _ in jobs]
+        return [outcomes.get(task.id, []) for task, _ in actions]
 
     async def _current_file_name(self, task: Task) -> str | None:
         """Return the name of the partial file. With a new link or name, aria2 would start a second file."""
         if not is_one_file(task.spec):
             return None
-        return await self._folders.current_file_name(task.id)
+        return await self._storage.current_file_name(task.id)
 
     async def _remove_downloads(self, actions: Sequence[RemoveDownload]) -> list[Outcome]:
         running = [self._aria2.runs(action.gid) for action in actions]
@@ -256,12 +262,12 @@ class ActionRunner:
         return [error or [] for error in errors]
 
     def _stop_reason(self, task_id: str) -> str:
-        row = self._replica.table.tasks.get(task_id)
-        if row is None:
+        task = self._replica.table.tasks.get(task_id)
+        if task is None:
             return "task removed"
-        if row.assigned_to is None:
-            return f"task {row.state}"
-        if row.assigned_to != self._replica.node_id:
+        if task.assigned_to is None:
+            return f"task {task.state}"
+        if task.assigned_to != self._replica.node_id:
             return "assigned to another node"
         return "held back" if self._health.writable else "folder not writable"
 
@@ -278,12 +284,12 @@ class ActionRunner:
         if differs and self._resumed.get(task.id):
             log.warning("file changed at origin", task=task.id, size=size, begun_with=task.size)
             await self._aria2.remove(task.id)
-            [outcome] = await self._start_downloads([(task, True)])
+            [outcome] = await self._start_downloads([AddDownload(task, discard_existing=True)])
             if isinstance(outcome, AriaClusterError):
                 raise outcome
             return [file_info_command(task, size), *outcome]
         if differs and error_pages.may_be_page(task, size):
-            size = task.size  # `_reject_pages` compares with it
+            size = task.size  # keep the expected size: `Completion` needs it to recognize an error page
         if task.spec.document is not None:
             size = max(size, task.size)  # aria2 counts only the started files of a Metalink
         return [Start(task.id, task.attempt, size)]
@@ -309,14 +315,14 @@ class ActionRunner:
             withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
         return withdrawn
 
-    def validator_commands(self, rows: Iterable[Task]) -> list[Command]:
+    def validator_commands(self, tasks: Iterable[Task]) -> list[Command]:
         """Record which version of its file each download began with, so that it is never resumed with another one."""
         return [
             file_info_command(task, 0, download.validator)
-            for task in rows
+            for task in tasks
             if (download := self._aria2.downloads.get(task.id))
             and download.status in ("active", "error")
-            and task.size in (0, download.total)  # or the response may be an error page
+            and task.size in (0, download.total)  # a response of another size may be an error page
             and download.validator not in ("", task.validator)
             and self._aria2.attempts.get(task.id) == task.attempt
             and not (task.validator and task.id in self._resumed)
@@ -332,7 +338,7 @@ class ActionRunner:
             answer = self._checks.result(CheckKind.FAULT, task)
             if answer is None:
                 return []
-            if answer.away:  # a transfer would be useless
+            if answer.unreachable:  # this node couldn't continue the download either
                 return [attempt_failed(task, 1, retry.REFUSED.message, kind=FailureKind.UNREACHABLE)]
         if self._replica.is_assigned_here(task):
             self._handoffs.begin(task)
@@ -358,25 +364,25 @@ class ActionRunner:
             return [copy_failed(task, download)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
-        away = None
-        unreachable = cause_of(download).kind is FailureKind.UNREACHABLE and len(origins_of(task.spec)) <= 1
-        if download.error_code in AMBIGUOUS_ERRORS and not unreachable:
+        unreachable = None
+        seems_unreachable = cause_of(download).kind is FailureKind.UNREACHABLE and len(origins_of(task.spec)) <= 1
+        if download.error_code in AMBIGUOUS_ERRORS and not seems_unreachable:
             answer = self._checks.result(CheckKind.FAULT, task)
             if answer is None:
                 return []
-            if expired(task, answer.probe):
+            if link_expired(task, answer.probe):
                 return [got_web_page(task, fetched=download.completed)]
-            away = answer.away
+            unreachable = answer.unreachable
         log.warning("attempt failed", task=task.id, code=download.error_code, aria2=to_text(download.error_message))
-        return [download_failed(task, download, away=away)]
+        return [download_failed(task, download, unreachable=unreachable)]
 
     async def _delete_staging(self, actions: Sequence[DeleteStaging]) -> list[Outcome]:
-        errors = await self._folders.discard_all([action.task_id for action in actions])
+        errors = await self._storage.discard_all([action.task_id for action in actions])
         for action, error in zip(actions, errors, strict=True):
             if error is None:
                 self._staging.entries.pop(action.task_id, None)
         return [error or [] for error in errors]
 
     async def _delete_files(self, actions: Sequence[DeleteFiles]) -> list[Outcome]:
-        errors = await self._folders.delete_files([action.task_id for action in actions])
+        errors = await self._storage.delete_files([action.task_id for action in actions])
         return [error or [FilesDeleted(action.task_id)] for action, error in zip(actions, errors, strict=True)]

@@ -21,6 +21,9 @@ from ariacluster_node.worker.reconcile import corrected_order
 
 log = structlog.get_logger()
 
+NO_ATTEMPT = 0
+"""In `attempts`: no task has this attempt, so the next plan removes the download and adds it again."""
+
 
 class PreparedTask(NamedTuple):
     """A task, its staging folder, and the name of its partial file."""
@@ -40,7 +43,7 @@ class Aria2State:
         self,
         downloader: Downloader,
         clock: Callable[[], float],
-        secrets: CredentialStore,
+        credentials: CredentialStore,
         documents: Documents,
         local_servers: Callable[[Task], tuple[str, ...]],
     ) -> None:
@@ -56,7 +59,7 @@ class Aria2State:
         self._addresses: dict[str, str] = {}
         """This machine's address when each active download was first seen."""
         self._clock = clock
-        self._secrets = secrets
+        self._credentials = credentials
         self._documents = documents
         self._local_servers = local_servers
 
@@ -103,19 +106,19 @@ class Aria2State:
         # The content of a linked document waits for a moment even if nothing is active, and may crash aria2 as it starts.
         return started + waiting[: max(1, len(started))]
 
-    def held_back(self, rows: Sequence[Task]) -> set[str]:
-        """Return the tasks that aria2 must not run now because they may crash it. Forgets all tasks except `rows`."""
-        runs = [AttemptRef(task.id, task.attempt) for task in rows]
-        running = [AttemptRef(gid, self.attempts.get(gid, 0)) for gid in self.downloads if self.runs(gid)]
+    def held_back(self, tasks: Sequence[Task]) -> set[str]:
+        """Return the tasks that aria2 must not run now because they may crash it. Forgets all tasks except `tasks`."""
+        runs = [AttemptRef(task.id, task.attempt) for task in tasks]
+        running = [AttemptRef(gid, self.attempts.get(gid, NO_ATTEMPT)) for gid in self.downloads if self.runs(gid)]
         self._crash_tracker.observe(runs, running, self._clock())
         return self._crash_tracker.held_back(runs)
 
-    def clear(self, task: Task) -> None:
-        """Clear the attempt of crash suspicion: its download is complete."""
+    def clear_suspicion(self, task: Task) -> None:
+        """Stop suspecting the attempt of crashing aria2, because its download is complete."""
         self._crash_tracker.clear(AttemptRef(task.id, task.attempt))
 
     async def add_all(self, prepared_tasks: Sequence[PreparedTask]) -> list[AriaClusterError | None]:
-        """Start downloads; see the port. They count as running while the answer is pending, and also if it is lost."""
+        """Start downloads; see `Downloader`. They count as running while the answer is pending, and also if it is lost."""
         errors: dict[str, AriaClusterError] = {}
         jobs: list[Job] = []
         for prepared in prepared_tasks:
@@ -134,11 +137,11 @@ class Aria2State:
 
     async def _job(self, prepared: PreparedTask) -> Job:
         task, folder, out = prepared
-        spec = self._secrets.decrypt(task.spec)
+        spec = self._credentials.decrypt(task.spec)
         if task.spec.document is None and (mirror := retry.mirror_to_try(task)):
             alone = {"split": "1", "max-connection-per-server": "1"}
-            place = task.spec.urls.index(mirror)
-            spec = msgspec.structs.replace(spec, urls=(spec.urls[place],), options={**spec.options, **alone})
+            index = task.spec.urls.index(mirror)
+            spec = msgspec.structs.replace(spec, urls=(spec.urls[index],), options={**spec.options, **alone})
         elif retry.had_range_mismatch(task):
             spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
@@ -159,7 +162,7 @@ class Aria2State:
         )
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Remove downloads; see the port."""
+        """Remove downloads; see `Downloader`."""
         errors = await self._downloader.remove_all(gids)
         for gid, error in zip(gids, errors, strict=True):
             if error is None:
@@ -181,7 +184,7 @@ class Aria2State:
         """Return the downloads whose folder is missing from `present`, and detach them from their attempts, so that
         they start again."""
         missing = [gid for gid in self.attempts if gid not in present]
-        self.attempts.update(dict.fromkeys(missing, 0))
+        self.attempts.update(dict.fromkeys(missing, NO_ATTEMPT))
         return missing
 
     def forget_disconnected(self, address: str) -> list[str]:
@@ -191,7 +194,7 @@ class Aria2State:
         self._addresses = {gid: self._addresses.get(gid, address) for gid in active}
         disconnected = [gid for gid, old in self._addresses.items() if old != address and not self.downloads[gid].speed]
         for gid in disconnected:
-            self.attempts[gid], self._addresses[gid] = 0, address
+            self.attempts[gid], self._addresses[gid] = NO_ATTEMPT, address
         return disconnected
 
     async def set_limits(self, member: Member | None, settings: ClusterSettings, speed_share: int) -> None:

@@ -1,4 +1,4 @@
-"""Build the commands that report an attempt to the table, small enough for one log entry."""
+"""Build the commands that report how an attempt has failed or completed, small enough for one log entry."""
 
 from collections.abc import Awaitable
 
@@ -52,12 +52,12 @@ def filled_disk(task: Task, fetched: int) -> Fail:
     return attempt_failed(task, DISK_FULL, reason, permanent=True)
 
 
-def download_failed(task: Task, download: Download, *, away: bool | None = None) -> Fail:
-    """Build the failure of a download that ended in an error. `away`: whether all its origin servers refuse connections
+def download_failed(task: Task, download: Download, *, unreachable: bool | None = None) -> Fail:
+    """Build the failure of a download that ended in an error. `unreachable`: whether all its origin servers refuse connections
     from here; None if that wasn't checked."""
     cause = cause_of(download)
-    if away is not None and away != (cause.kind is FailureKind.UNREACHABLE):
-        cause = retry.REFUSED if away else retry.CAUSES[1]
+    if unreachable is not None and unreachable != (cause.kind is FailureKind.UNREACHABLE):
+        cause = retry.REFUSED if unreachable else retry.CAUSES[1]
     reason = _size_mismatch(download) or cause.message
     if parse(download.error_message):  # found by the node, not by aria2
         reason = download.error_message
@@ -98,10 +98,10 @@ def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlie
 
 def _truncate_files(result: Result) -> Result:
     """Return the result with as many files as fit into one command. The totals stay complete."""
-    room, files = MAX_LISTED_BYTES, result.files
+    bytes_left, files = MAX_LISTED_BYTES, result.files
     for count, entry in enumerate(files):
-        room -= len(entry.path.encode())
-        if room < 0:
+        bytes_left -= len(entry.path.encode())
+        if bytes_left < 0:
             return msgspec.structs.replace(result, files=files[:count])
     return result
 

@@ -30,11 +30,11 @@ from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, con
 
 log = structlog.get_logger()
 
-SMALL_FILE = 8 * 1024 * 1024
-"""Files up to this size (bytes) reach the disk at once, so nothing waits for them."""
+SMALL_FILE_BYTES = 8 * 1024 * 1024
+"""Files up to this size are synced within the round, because that is quick. Larger ones are synced in the background."""
 
 CLAIM_TIMEOUT_S = 2.0
-"""A commit takes milliseconds. A node that is cut off must not wait long with its files."""
+"""A commit takes milliseconds. If it takes this long, the node is probably cut off, and publishes its files anyway."""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 300.0
 """Seconds until a failed publication is tried again. The pause doubles each time."""
@@ -57,7 +57,7 @@ class Completion:
     def __init__(self, context: WorkerContext) -> None:
         self._replica = context.replica
         self._aria2 = context.aria2
-        self._folders = context.storage
+        self._storage = context.storage
         self._staging = context.staging
         self._health = context.health
         self._checks = context.checks
@@ -76,37 +76,39 @@ class Completion:
         pages = await self._reject_pages(tasks)
         tasks = [task for task in tasks if task.id not in pages]
         seeding = {task.id for task in tasks if self._seeds(task)}
-        jobs = [
+        requests = [
             PublishRequest(t.id, t.attempt, t.spec.dir, content_hash(t.spec), t.id in seeding, self._file_name(t))
             for t in tasks
         ]
-        receipts = await self._folders.publish_all(jobs)
+        receipts = await self._storage.publish_all(requests)
         failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
-        dropped: dict[str, AriaClusterError | None] = {}
+        removal_errors: dict[str, AriaClusterError | None] = {}
         # A fault of the node doesn't fail the task: it is published later.
         faulty = self._health.health.faulty or (bool(failed) and not await self._health.check_folder())
         if failed and not faulty:
-            dropped = dict(zip(failed, await self._aria2.remove_all(failed), strict=True))
+            removal_errors = dict(zip(failed, await self._aria2.remove_all(failed), strict=True))
             self._staging.invalidate()
         outcomes: dict[str, Outcome] = pages
         for task, receipt in zip(tasks, receipts, strict=True):
             if isinstance(receipt, Unavailable):
                 if not faulty and task.id in seeding:
                     log.warning("seeding ends", task=task.id, reason=receipt.message)
-                    outcomes[task.id] = dropped[task.id] or []  # it may work without seeding
+                    outcomes[task.id] = removal_errors[task.id] or []  # it may work without seeding
                     continue
-                outcomes[task.id] = receipt if faulty else dropped[task.id] or self._postpone(task, receipt.message)
+                outcomes[task.id] = (
+                    receipt if faulty else removal_errors[task.id] or self._postpone(task, receipt.message)
+                )
                 continue
             self._postponed.pop(task.id, None)
             self._staging.entries[task.id] = StagingFolder(receipt)
-            self._aria2.clear(task)
+            self._aria2.clear_suspicion(task)
             log.info("published", task=task.id, files=receipt.result.file_count, bytes=receipt.result.total_bytes)
             outcomes[task.id] = await outcome_of(self._finish(ReportCompleted(task, receipt)))
         return [outcomes.get(action.task.id, []) for action in actions]
 
     async def _claim(self, tasks: list[Task]) -> list[Task]:
         """Report the start of downloads that finished at once, and leave out those that the leader has moved meanwhile: it
-        takes them for idle, and two nodes would publish the file. Without a leader, all are published."""
+        sees them as not started, and two nodes would publish the file. Without a leader, all are published."""
         replica = self._replica
         queued = [task for task in tasks if task.state is TaskState.QUEUED and task.node == replica.node_id]
         if queued and len(replica.table.members) > 1 and replica.status and replica.status.leader:
@@ -135,12 +137,12 @@ class Completion:
             and is_one_file(task.spec)
             and not task.source
         ]
-        heads = await self._folders.read_heads([task.id for task in uncertain]) if uncertain else {}
+        heads = await self._storage.read_heads([task.id for task in uncertain]) if uncertain else {}
         pages = [task for task in uncertain if error_pages.is_page(task, sizes[task.id], heads.get(task.id, b""))]
         failures: dict[str, Outcome] = {}
         for task, error in zip(pages, await self._aria2.remove_all([task.id for task in pages]), strict=True):
             if error is None:
-                [error] = await self._folders.discard_all([task.id])
+                [error] = await self._storage.discard_all([task.id])
             if error is None:
                 self._staging.entries.pop(task.id, None)
             failures[task.id] = error or [got_web_page(task)]
@@ -152,7 +154,7 @@ class Completion:
 
     def _is_ready(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
-        if download is not None and download.total <= SMALL_FILE and is_one_file(task.spec):
+        if download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec):
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
@@ -180,7 +182,7 @@ class Completion:
         if receipt.attempt == task.attempt and task.node == self._replica.node_id:
             download = self._aria2.downloads.get(task.id)
             return [attempt_completed(task, receipt, download.validator if download else "")]
-        if await self._folders.is_intact(task.id):
+        if await self._storage.is_intact(task.id):
             log.info("completed by an earlier attempt", task=task.id, attempt=receipt.attempt, now=task.attempt)
             return [completed_earlier(task, receipt, self._replica.node_id)]
         self._staging.mark_rejected(task.id)

@@ -11,6 +11,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import DownloadStorage, Partial, PartialFile
+from ariacluster_node.storage.partial_downloads import MAX_READ
 from ariacluster_node.system.concurrency import race, run_all
 from ariacluster_node.worker.reconcile import Transfer
 
@@ -24,7 +25,7 @@ BLOCKS_IN_FLIGHT = 3
 
 FIRST_BLOCK = 1024 * 1024
 MIN_BLOCK = 256 * 1024
-MAX_BLOCK_SIZE = 8 * 1024 * 1024
+MAX_BLOCK = 8 * 1024 * 1024
 """Block sizes in bytes. With all blocks in flight, a node holds at most about 50 MB in memory."""
 
 BLOCK_S = 2.0
@@ -42,13 +43,19 @@ STALL_TIMEOUT_S = 30.0
 SPEED_WINDOW_S = 3.0
 """Seconds over which the speed is averaged."""
 
+READERS = 4
+"""Blocks that the source has in memory at a time: at most 64 MB."""
+
+CACHE_SIZE = 16
+"""Tasks whose file lists are kept between block requests."""
+
 
 class HandoffTarget:
     """Fetches partial downloads from other nodes, in the task group given to `attach`. `states` returns their progress."""
 
-    def __init__(self, replica: Replica, folders: DownloadStorage, peers: PeerClient) -> None:
+    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient) -> None:
         self._replica = replica
-        self._folders = folders
+        self._storage = storage
         self._peers = peers
         self._group: asyncio.TaskGroup | None = None
         self._transfers: dict[str, _Transfer] = {}
@@ -70,7 +77,7 @@ class HandoffTarget:
     def begin(self, task: Task) -> None:
         """Fetch the partial download of `task` from the node that holds it."""
         assert self._group is not None  # the worker runs
-        transfer = _Transfer(task, self._replica, self._folders, self._peers)
+        transfer = _Transfer(task, self._replica, self._storage, self._peers)
         self._transfers[task.id] = transfer
         transfer.work = self._group.create_task(self._run(task.id, transfer))
 
@@ -94,11 +101,11 @@ class HandoffTarget:
 class _Transfer:
     """The transfer of one partial download."""
 
-    def __init__(self, task: Task, replica: Replica, folders: DownloadStorage, peers: PeerClient) -> None:
+    def __init__(self, task: Task, replica: Replica, storage: DownloadStorage, peers: PeerClient) -> None:
         self.work: asyncio.Task[None] | None = None
         self._task = task
         self._replica = replica
-        self._folders = folders
+        self._storage = storage
         self._peers = peers
         self._total = 0
         self._completed = 0
@@ -139,7 +146,7 @@ class _Transfer:
         """Delete an incomplete transfer, which aria2 can't use. Repeat until that succeeds."""
         while True:
             try:
-                await self._folders.open(self._task.id, discard_existing=True)
+                await self._storage.open(self._task.id, discard_existing=True)
             except AriaClusterError as error:
                 log.warning("partial transfer not removed", task=self._task.id, reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
@@ -150,14 +157,14 @@ class _Transfer:
         """Transfer all files. Raises an `AriaClusterError` if that fails."""
         partial = await self._fetch_listing()
         self._total = partial.length
-        await self._folders.begin_receiving(self._task.id, partial)
+        await self._storage.begin_receiving(self._task.id, partial)
         blocks = _Blocks(partial)
         try:
             async with asyncio.timeout(STALL_TIMEOUT_S) as timeout:
                 await run_all(*(self._fetch_blocks(blocks, timeout) for _ in range(BLOCKS_IN_FLIGHT)))
         except TimeoutError:
             raise Unavailable("handoff.stalled", seconds=round(STALL_TIMEOUT_S)) from None
-        await self._folders.finish_receiving(self._task.id, partial)
+        await self._storage.finish_receiving(self._task.id, partial)
 
     async def _fetch_listing(self) -> Partial:
         """Ask the other node what it has. It may need a moment to learn that the task moved, and to stop its download."""
@@ -186,13 +193,14 @@ class _Transfer:
     async def _fetch_blocks(self, blocks: "_Blocks", timeout: asyncio.Timeout) -> None:
         length = FIRST_BLOCK
         while block := blocks.take(length):
+            file, offset, _ = block
             requested_at = self._clock()
             data = await self._read(*block)
             elapsed = max(self._clock() - requested_at, 0.001)
-            await self._folders.write(self._task.id, block[0], block[1], data)
+            await self._storage.write(self._task.id, file, offset, data)
             self._count(len(data))
             timeout.reschedule(self._clock() + STALL_TIMEOUT_S)
-            length = max(MIN_BLOCK, min(MAX_BLOCK_SIZE, int(len(data) / elapsed * BLOCK_S)))
+            length = max(MIN_BLOCK, min(MAX_BLOCK, int(len(data) / elapsed * BLOCK_S)))
 
     async def _read(self, file: PartialFile, offset: int, length: int) -> bytes:
         while True:
@@ -233,39 +241,29 @@ class _Blocks:
         return file, offset, min(length, at_most)
 
 
-MAX_BLOCK = 16 * 1024 * 1024
-"""Largest block that may be requested, in bytes."""
-
-READERS = 4
-"""Blocks in memory at a time, being read or sent: at most 64 MB."""
-
-CACHE_SIZE = 16
-"""Tasks whose file lists are kept between block requests."""
-
-
 class HandoffSource:
     """Sends partial downloads to other nodes. `writes` returns whether this node's aria2 has, or may have, a download
     of the task."""
 
-    def __init__(self, replica: Replica, folders: DownloadStorage, writes: Callable[[str], bool]) -> None:
+    def __init__(self, replica: Replica, storage: DownloadStorage, writes: Callable[[str], bool]) -> None:
         self._replica = replica
-        self._folders = folders
+        self._storage = storage
         self._writes = writes
-        self._known: OrderedDict[tuple[str, int], dict[str, PartialFile]] = OrderedDict()
+        self._listings: OrderedDict[tuple[str, int], dict[str, PartialFile]] = OrderedDict()
         self.readers = asyncio.Semaphore(READERS)
         """Callers hold it while a block is in memory."""
 
     async def describe_partial(self, task_id: str, attempt: int) -> Partial:
         """Answer `PeerClient.describe_partial` of another node."""
         self._check(task_id, attempt)
-        partial = await self._folders.describe_partial(task_id)
+        partial = await self._storage.describe_partial(task_id)
         self._check(task_id, attempt)  # the task may have changed meanwhile
         if partial is None or not all(_is_encodable(file.path) for file in partial.files):
             raise NotFound("handoff.no_partial", id=task_id)
-        self._known[task_id, attempt] = {file.path: file for file in partial.files}
-        self._known.move_to_end((task_id, attempt))
-        while len(self._known) > CACHE_SIZE:
-            self._known.popitem(last=False)
+        self._listings[task_id, attempt] = {file.path: file for file in partial.files}
+        self._listings.move_to_end((task_id, attempt))
+        while len(self._listings) > CACHE_SIZE:
+            self._listings.popitem(last=False)
         log.info("partial download offered", task=task_id, attempt=attempt, bytes=partial.length)
         return partial
 
@@ -273,26 +271,26 @@ class HandoffSource:
         """Return a block of one of the files that `describe_partial` lists. Raises `InvalidInput` if the block is too large or
         outside the file."""
         self._check(task_id, attempt)
-        if (task_id, attempt) not in self._known:
+        if (task_id, attempt) not in self._listings:
             await self.describe_partial(task_id, attempt)
-        file = self._known[task_id, attempt].get(path)
+        file = self._listings[task_id, attempt].get(path)
         if file is None:
             raise NotFound("handoff.no_file", id=task_id)
-        if offset < 0 or not 0 < length <= MAX_BLOCK or offset + length > file.size:
-            raise InvalidInput("handoff.block", most=str(MAX_BLOCK), size=str(file.size), field="length")
-        data = await self._folders.read(task_id, file, offset, length)
+        if offset < 0 or not 0 < length <= MAX_READ or offset + length > file.size:
+            raise InvalidInput("handoff.block", most=str(MAX_READ), size=str(file.size), field="length")
+        data = await self._storage.read(task_id, file, offset, length)
         self._check(task_id, attempt)  # otherwise the file may have changed during the read
         return data
 
     def _check(self, task_id: str, attempt: int) -> None:
         """Raise an error unless that attempt, on another node, is to continue from the files here and nothing writes to
         them."""
-        row = self._replica.table.tasks.get(task_id)
-        if row is None and task_id in self._replica.table.removed_ids:
+        task = self._replica.table.tasks.get(task_id)
+        if task is None and task_id in self._replica.table.removed_ids:
             raise NotFound("handoff.removed", id=task_id)
-        if row is None or row.attempt < attempt:
+        if task is None or task.attempt < attempt:
             raise NotReady("handoff.unknown_attempt")
-        if row.attempt != attempt or row.holder != self._replica.node_id:
+        if task.attempt != attempt or task.holder != self._replica.node_id:
             raise NotFound("handoff.no_data", attempt=str(attempt), id=task_id)
         if self._writes(task_id):
             raise NotReady("handoff.in_use")

@@ -67,9 +67,9 @@ class HealthMonitor:
     """Checks the download folder and the disk. `health` is the result of the last check. `clock` returns monotonic
     seconds."""
 
-    def __init__(self, folders: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
+    def __init__(self, storage: DownloadStorage, machine: Machine, clock: Callable[[], float]) -> None:
         self.health = NodeHealth()
-        self._folders = folders
+        self._storage = storage
         self._machine = machine
         self._checked_at = float("-inf")
         self._problem = ""
@@ -83,7 +83,7 @@ class HealthMonitor:
 
     async def check_folder(self) -> bool:
         """Check the folder now, after an error that it may have caused."""
-        self._problem = await self._folders.problem()
+        self._problem = await self._storage.problem()
         return not self._problem
 
     @property
@@ -99,8 +99,8 @@ class HealthMonitor:
             stats = await self._machine.stats()
             # If the folder is missing, these may be the numbers of the disk below its mount point.
             # Zero free bytes still mean a full disk.
-            known = stats.disk_total and (is_usable or not stats.disk_free)
-            self._free = stats.disk_free if known else None
+            is_known = stats.disk_total and (is_usable or not stats.disk_free)
+            self._free = stats.disk_free if is_known else None
             self._checked_at = now
         before = self.health
         self.health = before.update(fault or self._problem, self._free, settings.min_free, now)

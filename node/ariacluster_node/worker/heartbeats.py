@@ -26,7 +26,7 @@ from ariacluster_node.worker.worker import Worker
 
 log = structlog.get_logger()
 
-REPORT_PERIOD = 1.0
+REPORT_INTERVAL_S = 1.0
 """Seconds between reports."""
 
 MAX_AGE_S = 2.0
@@ -36,7 +36,7 @@ CLOCK_INTERVAL_S = 60.0
 """Maximum seconds between comparisons of this machine's clock with those of the other nodes."""
 
 DOUBTED_CLOCK_INTERVAL_S = 0.5
-"""The same while a clock seems wrong: the others may be set to the same time."""
+"""The same while a clock seems wrong. It is short, because the other clocks may be about to make the same jump."""
 
 FIRST_COMPARISON_S = 3.0
 """Seconds that a starting node waits for the time of the others, before it uses its own."""
@@ -54,10 +54,10 @@ short time, until it may act."""
 WARN_AFTER = 4
 """Failed attempts before a warning: every election causes some."""
 
-SMOOTHING = 3.0
+SMOOTHING_S = 3.0
 """Seconds over which speeds are averaged for the peak: aria2 receives data in bursts."""
 
-HALF_LIFE = 600.0
+HALF_LIFE_S = 600.0
 """Seconds in which the peak speed halves: the speed of an uplink varies over the day."""
 
 
@@ -72,8 +72,8 @@ class PeakSpeed:
         """Add the current speed at the time `now` (s). Return the peak."""
         if self._at is not None:
             passed = max(0.0, now - self._at)
-            self._smooth += (speed - self._smooth) * (1 - math.exp(-passed / SMOOTHING))
-            self._peak = max(self._peak * 0.5 ** (passed / HALF_LIFE), self._smooth)
+            self._smooth += (speed - self._smooth) * (1 - math.exp(-passed / SMOOTHING_S))
+            self._peak = max(self._peak * 0.5 ** (passed / HALF_LIFE_S), self._smooth)
         self._at = now
         return round(self._peak)
 
@@ -87,7 +87,7 @@ class LeaderStream:
         node_status: NodeStatusTable,
         speed_shares: SpeedShares,
         clock: ClusterClock,
-        lead: Callable[[], int],
+        require_lead: Callable[[], int],
     ) -> None:
         self.term = term
         self.node = ""
@@ -95,13 +95,13 @@ class LeaderStream:
         self._node_status = node_status
         self._speed_shares = speed_shares
         self._clock = clock
-        self._lead = lead
+        self._require_lead = require_lead
         self._wake = asyncio.Event()
         self._ended = self._asked = False
 
     def receive(self, frame: ReportFrame) -> None:
         """Store a report. Raises `NoLeader` if this node stopped leading, `InvalidInput` for another node's report."""
-        if self._ended or self._lead() != self.term:
+        if self._ended or self._require_lead() != self.term:
             raise NoLeader("raft.not_leader")
         node = frame.report.node
         if not node or self.node not in ("", node):
@@ -167,8 +167,8 @@ class Heartbeats:
         self._refreshed_at = float("-inf")  # when the last overview arrived
         self._refreshed = asyncio.Condition()  # notified when an overview arrives
         self._wake = WakeEvent()  # create a new report
-        self._due = WakeEvent()  # send a report, or leave the stream
-        self._changed = WakeEvent()  # the leader may have changed
+        self._report_due = WakeEvent()  # send a report, or leave the stream
+        self._leader_changed = WakeEvent()  # the leader may have changed
         worker.on_problem_change(self._wake)
         worker.on_completed = self._on_completed
 
@@ -187,8 +187,8 @@ class Heartbeats:
         self._check_lead()
         self._check_clock()
         self._wake()
-        self._due()
-        self._changed()
+        self._report_due()
+        self._leader_changed()
 
     def _on_completed(self) -> None:
         """Report at once if tasks complete much faster than the leader knows: it assigns too few until then."""
@@ -204,8 +204,8 @@ class Heartbeats:
             self._report = await self._own_report()
             self._node_status.update(self._report)
             self._worker.speed_limit = self._speed_shares.update()
-            self._due()
-            await self._wake.wait(until_next(REPORT_PERIOD))
+            self._report_due()
+            await self._wake.wait(until_next(REPORT_INTERVAL_S))
 
     def _check_clock(self) -> None:
         replica, status = self._replica, self._replica.status
@@ -259,7 +259,7 @@ class Heartbeats:
             leader = self._other_leader()
             if leader is None:
                 failed_attempts = 0
-                await self._changed.wait(until_next(REPORT_PERIOD))
+                await self._leader_changed.wait(until_next(REPORT_INTERVAL_S))
                 continue
             began = self._clock.monotonic()
             try:
@@ -275,7 +275,7 @@ class Heartbeats:
             if failed_attempts == WARN_AFTER:
                 log.warning("cannot report to leader", leader=leader.name, reason=reason)
             pause = min(MAX_RETRY_S, FIRST_RETRY_S * 2 ** min(failed_attempts - 1, 10))
-            await self._changed.wait(pause * (0.5 + secrets.randbelow(500) / 1000))
+            await self._leader_changed.wait(pause * (0.5 + secrets.randbelow(500) / 1000))
 
     async def _report_to(self, leader: Member) -> None:
         """Report to this leader while it leads. Raises an `AriaClusterError` when the stream breaks."""
@@ -285,13 +285,18 @@ class Heartbeats:
             await race(self._listen(stream, answered), self._send_reports(leader, stream, answered))
 
     async def _send_reports(self, leader: Member, stream: ReportStream, answered: asyncio.Event) -> None:
-        while (now := self._other_leader()) and (now.id, now.api_address) == (leader.id, leader.api_address):
+        while (current := self._other_leader()) and (current.id, current.api_address) == (
+            leader.id,
+            leader.api_address,
+        ):
             needs_clocks = self._age() > (CLOCK_INTERVAL_S if self._clock.is_confirmed else DOUBTED_CLOCK_INTERVAL_S)
             watching = (self._node_status.is_watched or needs_clocks) and answered.is_set()
             if watching:
                 answered.clear()
             await stream.send(ReportFrame(self._with_time(self._report or await self._own_report()), watching))
-            await self._due.wait(2 * REPORT_PERIOD)  # repeat the last report if a hanging disk delays the next
+            await self._report_due.wait(
+                2 * REPORT_INTERVAL_S
+            )  # repeat the last report if a hanging disk delays the next
 
     async def report_stop(self) -> None:
         """Tell the leader that this node shuts down, so that no download is suspected to have crashed it. Call it after `run`
@@ -323,7 +328,7 @@ class Heartbeats:
         self._node_status.keep_watching()
         if self._other_leader() is None or self._age() < MAX_AGE_S:
             return
-        self._due()
+        self._report_due()
         try:
             async with asyncio.timeout(REFRESH_TIMEOUT_S), self._refreshed:
                 await self._refreshed.wait_for(lambda: self._age() < MAX_AGE_S)

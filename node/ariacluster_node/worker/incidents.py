@@ -30,7 +30,7 @@ MAX_WAITING = 100
 
 
 class Incident(NamedTuple):
-    """`at`: monotonic seconds, because the clock may be what is wrong."""
+    """`at`: monotonic seconds, because the incident may be a wrong wall clock."""
 
     kind: Kind
     detail: str
@@ -102,6 +102,6 @@ class Incidents:
         while self._waiting and not self._replica.stale:
             kind, detail, at = self._waiting[0]
             age_ms = round((self._clock.monotonic() - at) * 1000)
-            with suppress(InvalidInput):  # a path that the log can't store
+            with suppress(InvalidInput):  # drop it if the log can't store its detail, such as a path that is not UTF-8
                 await self._replica.change(RecordIncident(kind, self._replica.node_id, detail, age_ms))
             self._waiting.popleft()

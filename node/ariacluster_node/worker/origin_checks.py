@@ -39,32 +39,32 @@ class CheckKind(Enum):
 
 
 class CheckResult(NamedTuple):
-    """`probe` is None if no server could be asked or none had to be. `away`: all servers refuse connections."""
+    """`probe` is None if no server could be asked or none had to be. `unreachable`: all servers refuse connections."""
 
     probe: Probe | None
-    away: bool = False
+    unreachable: bool = False
 
 
 class DecryptingOriginProbe:
     """An `OriginProbe` that decrypts the credentials of a task before it asks its servers."""
 
-    def __init__(self, origins: OriginProbe, secrets: CredentialStore) -> None:
-        self._origins = origins
-        self._secrets = secrets
+    def __init__(self, origin_probe: OriginProbe, credentials: CredentialStore) -> None:
+        self._origin_probe = origin_probe
+        self._credentials = credentials
 
     async def probe(
         self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
     ) -> Probe | None:
         try:
-            return await self._origins.probe(
-                self._secrets.decrypt(spec), skip_head=skip_head, local_servers=local_servers
+            return await self._origin_probe.probe(
+                self._credentials.decrypt(spec), skip_head=skip_head, local_servers=local_servers
             )
         except AriaClusterError as error:
             log.info("origin check skipped", reason=error.detail)
             return None
 
     async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
-        return await self._origins.is_unreachable(spec, local_servers=local_servers)
+        return await self._origin_probe.is_unreachable(spec, local_servers=local_servers)
 
 
 class BackgroundChecks:
@@ -72,58 +72,61 @@ class BackgroundChecks:
 
     def __init__(
         self,
-        origins: OriginProbe,
-        folders: DownloadStorage,
+        origin_probe: OriginProbe,
+        storage: DownloadStorage,
         local_servers: Callable[[Task], tuple[str, ...]] = lambda _: (),
     ) -> None:
         self._local_servers = local_servers
-        self._origins = origins
-        self._folders = folders
+        self._origin_probe = origin_probe
+        self._storage = storage
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[tuple[CheckKind, str, int], asyncio.Task[CheckResult | Exception]] = {}
-        self._gate = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._on_answer: Callable[[], None] = lambda: None
 
     def attach(self, group: asyncio.TaskGroup, on_answer: Callable[[], None]) -> None:
         """Drop all checks and run new ones in `group`. `on_answer` is called when a check ends."""
         self._running = {}
-        self._gate = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._group, self._on_answer = group, on_answer
 
     def result(self, kind: CheckKind, task: Task) -> CheckResult | None:
         """Return the result once, and None until it is there. The first call starts the check. Raises the check's
         error if it was unexpected."""
         key = (kind, task.id, task.attempt)
-        query = self._running.get(key)
-        if query is None:
+        check = self._running.get(key)
+        if check is None:
             assert self._group is not None  # the worker runs
-            query = self._running[key] = self._group.create_task(self._ask(kind, task))
-            query.add_done_callback(lambda _: self._on_answer())
-        if not query.done():
+            check = self._running[key] = self._group.create_task(self._run_check(kind, task))
+            check.add_done_callback(lambda _: self._on_answer())
+        if not check.done():
             return None
         del self._running[key]
-        if isinstance(answer := query.result(), Exception):
+        if isinstance(answer := check.result(), Exception):
             raise answer
         return answer
 
     def keep_only(self, wanted: Collection[tuple[str, int]]) -> None:
         """Cancel the checks of all other tasks and attempts."""
-        for key in [key for key in self._running if key[1:] not in wanted]:
-            self._running.pop(key).cancel()
+        for kind, task_id, attempt in list(self._running):
+            if (task_id, attempt) not in wanted:
+                self._running.pop((kind, task_id, attempt)).cancel()
 
-    async def _ask(self, kind: CheckKind, task: Task) -> CheckResult | Exception:
+    async def _run_check(self, kind: CheckKind, task: Task) -> CheckResult | Exception:
         try:
             if kind is CheckKind.DISK:
-                await self._folders.sync(PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec)))
+                await self._storage.sync(PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec)))
                 return CheckResult(None)
             if kind is CheckKind.FAULT:
-                async with self._gate:
-                    away = await self._origins.is_unreachable(task.spec, local_servers=self._local_servers(task))
-                    return CheckResult(None if away else await self._probe_partial(task), away)
-            async with asyncio.timeout(CHECK_TIMEOUT_S), self._gate:
+                async with self._slots:
+                    unreachable = await self._origin_probe.is_unreachable(
+                        task.spec, local_servers=self._local_servers(task)
+                    )
+                    return CheckResult(None if unreachable else await self._probe_partial(task), unreachable)
+            async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
                 if kind is CheckKind.START:
                     return CheckResult(await self._probe_partial(task))
-                return CheckResult(await self._origins.probe(task.spec, local_servers=self._local_servers(task)))
+                return CheckResult(await self._origin_probe.probe(task.spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
         except Exception as error:
@@ -131,9 +134,9 @@ class BackgroundChecks:
 
     async def _probe_partial(self, task: Task) -> Probe | None:
         """Return what aria2 would get for the link; None if there is no partial file to protect."""
-        if await self._folders.current_file_name(task.id) is None:
+        if await self._storage.current_file_name(task.id) is None:
             return None
-        return await self._origins.probe(task.spec, skip_head=True, local_servers=self._local_servers(task))
+        return await self._origin_probe.probe(task.spec, skip_head=True, local_servers=self._local_servers(task))
 
 
 def has_file_info(probe: Probe | None) -> bool:
@@ -161,7 +164,7 @@ def is_up_to_date(source: Task | None, probe: Probe) -> bool:
     return probe.size == source.result.total_bytes and http_validators.match(source.validator, probe.validator)
 
 
-def expired(task: Task, probe: Probe | None) -> bool:
+def link_expired(task: Task, probe: Probe | None) -> bool:
     """Return whether the link returns a web page or nothing now, instead of the file."""
     if probe is None or any(map(is_document, task.spec.urls)):
         return False

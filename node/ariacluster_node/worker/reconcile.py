@@ -149,7 +149,7 @@ def batch_by_kind(actions: Iterable[Action], alone: Collection[str] = ()) -> lis
 
 def plan(
     node: str,
-    rows: Iterable[Task],
+    assigned: Iterable[Task],
     downloads: Mapping[str, Download],
     attempts: Mapping[str, int],
     staged: Mapping[str, StagingFolder],
@@ -165,7 +165,7 @@ def plan(
 ) -> list[Action]:
     """Return the next actions for `node`.
 
-    `rows`: tasks assigned to it. `downloads`: aria2's downloads by GID. `attempts`: the attempt for which each
+    `assigned`: its tasks. `downloads`: aria2's downloads by GID. `attempts`: the attempt for which each
     of them was added. `staged`: staging folders by task id. `tasks`: all tasks of the cluster, to judge those that are not
     assigned here. `transfers`: hand-offs from other nodes by task id.
 
@@ -176,7 +176,7 @@ def plan(
     actions: list[Action] = []
     wanted: set[str] = set()
     fetching: set[str] = set()
-    for task in rows:
+    for task in assigned:
         wanted.add(task.id)
         with guard(task.id):
             folder, download = staged.get(task.id), downloads.get(task.id)
@@ -187,14 +187,14 @@ def plan(
                 fetching.add(task.id)
                 actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
                 continue
-            used = folder is not None and folder.receipt is not None
-            if used or download is None or attempts.get(task.id) != task.attempt:
+            is_published = folder is not None and folder.receipt is not None
+            if is_published or download is None or attempts.get(task.id) != task.attempt:
                 if download is not None:
                     actions.append(RemoveDownload(task.id))  # aria2 must not use the folder while it is deleted
-                if used:
+                if is_published:
                     actions.append(DeleteStaging(task.id))
                 if not full and task.id not in held:
-                    actions.append(AddDownload(task, discard_existing=used or task.data_node != node))
+                    actions.append(AddDownload(task, discard_existing=is_published or task.data_node != node))
             elif full and download.status in ("active", "waiting", "paused") and not download.seeding:
                 actions.append(RemoveDownload(task.id))
             else:
@@ -208,8 +208,8 @@ def plan(
             if task_id not in wanted and (action := _check_folder(node, task_id, staged[task_id], tasks)):
                 actions.append(action)
     # While there is a staging folder, its files may still be published.
-    due = (task_id for task_id in deletions if task_id not in staged and task_id not in downloads)
-    actions.extend(map(DeleteFiles, islice(due, MAX_DELETIONS)))
+    deletable = (task_id for task_id in deletions if task_id not in staged and task_id not in downloads)
+    actions.extend(map(DeleteFiles, islice(deletable, MAX_DELETIONS)))
     return actions
 
 

@@ -11,14 +11,14 @@ from ariacluster_node.storage.interface import DownloadStorage, StagingFolder
 log = structlog.get_logger()
 
 RESCAN_INTERVAL_S = 60.0
-"""Seconds between scans, in case a person changed the folders."""
+"""Seconds between scans. The worker tracks its own changes; a scan finds those that a person has made."""
 
 
 class StagingIndex:
     """Known staging folders. `clock` returns monotonic seconds."""
 
-    def __init__(self, folders: DownloadStorage, clock: Callable[[], float]) -> None:
-        self._folders = folders
+    def __init__(self, storage: DownloadStorage, clock: Callable[[], float]) -> None:
+        self._storage = storage
         self._clock = clock
         self._entries: dict[str, StagingFolder] | None = None
         self._scanned_at = 0.0
@@ -53,16 +53,18 @@ class StagingIndex:
         have a folder. If the disk fails, the old entries stay; without any, `Unavailable` is raised."""
         self._scanned_at = self._clock()
         try:
-            found = await self._folders.list_staging()
+            found = await self._storage.list_staging()
         except Unavailable as error:
             if self._entries is None:
                 raise
             log.warning("staging scan failed", reason=error.detail)
             return
-        refused = {
-            task_id: known for task_id, known in (self._entries or {}).items() if known.is_rejected and task_id in found
+        rejected = {
+            task_id: folder
+            for task_id, folder in (self._entries or {}).items()
+            if folder.is_rejected and task_id in found
         }
-        self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | refused
+        self._entries = dict.fromkeys(arriving, StagingFolder(None)) | found | rejected
 
     async def measure_spares(self, task_ids: Sequence[str], guard: TaskGuard = nullcontext) -> None:
         """Set `spares` to the partial downloads of these tasks. Nothing writes to them, so each is measured once."""
@@ -70,7 +72,7 @@ class StagingIndex:
         for task_id in task_ids:
             if task_id not in self.spares:
                 with guard(task_id), suppress(Unavailable):
-                    self.spares[task_id] = await self._folders.completed_bytes(task_id)
+                    self.spares[task_id] = await self._storage.completed_bytes(task_id)
 
     def mark_rejected(self, task_id: str) -> None:
         """Note that the published files don't complete the task."""

@@ -34,7 +34,7 @@ class UsageMeter:
         self._seen_at = clock.monotonic()
         self._downloaded = self._uploaded = 0
         self._by_tag: Counter[str] = Counter()
-        """These three have the bytes that are not in the log yet."""
+        """Like `_downloaded` and `_uploaded`: bytes that are not in the log yet."""
         self._has_traffic = asyncio.Event()
 
     def start(self, task: Task, *, resumes: bool) -> None:

@@ -18,6 +18,7 @@ from ariacluster.messages import message, to_text
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.scheduler.stalled_downloads import StallTracker
+from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Refusal, Withdraw
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.retry import BAD_OPTION
@@ -26,10 +27,9 @@ from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.worker import attempt_results, reconcile
-from ariacluster_node.worker.actions import ActionRunner
+from ariacluster_node.worker.actions import ActionRunner, PlanResult
 from ariacluster_node.worker.completion import CompletionRate
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.health import NodeHealth
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -60,7 +60,7 @@ class Worker:
     """Runs on every node. Status reports contain its `progress`, `problem`, `evacuate` and `completion_rate`."""
 
     def __init__(
-        self, context: WorkerContext, runner: ActionRunner, secrets: CredentialStore, usage: UsageMeter, me: Member
+        self, context: WorkerContext, runner: ActionRunner, credentials: CredentialStore, usage: UsageMeter, me: Member
     ) -> None:
         """`me` has the tags this node was started with. The table may not have them yet."""
         self._me = me
@@ -72,7 +72,7 @@ class Worker:
         self._staging = context.staging
         self._errors = context.errors
         self._runner = runner
-        self._secrets = secrets
+        self._credentials = credentials
         self._usage = usage
         self._cap_problem = ""
         self._round_problem = ""
@@ -130,7 +130,7 @@ class Worker:
     @property
     def evacuate(self) -> bool:
         """Whether this node's running downloads should move to other nodes."""
-        return self._condition.evacuate or bool(self._cap_problem or self._round_problem)
+        return self._health.health.evacuate or bool(self._cap_problem or self._round_problem)
 
     @property
     def completion_rate(self) -> float:
@@ -149,18 +149,18 @@ class Worker:
         async with asyncio.TaskGroup() as group:
             self._handoffs.attach(group, self._wake)
             self._checks.attach(group, self._wake)
-            deferred, pause = "", 0.0
+            last_error, pause = "", 0.0
             while True:
                 await self._wake.wait(POLL_INTERVAL_S * (IDLE_SLOWDOWN if self._is_idle else 1), at_least=pause)
                 began = _now()
                 try:
                     await self._round()
-                    deferred = self._round_problem = ""
+                    last_error = self._round_problem = ""
                 except AriaClusterError as error:
                     # A disk may be missing for hours: warn once.
-                    report = log.debug if error.detail == deferred else log.warning
+                    report = log.debug if error.detail == last_error else log.warning
                     report("worker round failed", reason=error.detail)
-                    deferred, self._round_problem = error.detail, ""
+                    last_error, self._round_problem = error.detail, ""
                 except Exception as error:
                     self._round_problem = explain(error)
                     self._set_problem(self._round_problem)  # other nodes take the tasks until a round succeeds
@@ -174,37 +174,31 @@ class Worker:
         return self._staging.is_scanned and not has_tasks and not self.problem
 
     async def _round(self) -> None:
-        await self._poll()
-        if not await self._refresh_folders():
+        """Observe, plan, execute and report. Raises the first error that concerns the node or the cluster."""
+        if not await self._observe():
             return
-        table, me = self._replica.table, self._replica.node_id
-        await self._aria2.set_limits(table.members.get(me), table.settings, self.speed_limit)
-        await self._aria2.reorder(table.tasks)
-        for gid in self._aria2.forget_disconnected(table.members.get(me, self._me).address):
-            log.info("download reconnects from the new address", task=gid)
-        rows, commands = self._validate_rows(table.assigned_to(me))
-        rows, misplaced = self._split_misplaced(rows)
-        self._keep_only(rows)
-        if outgrown := self._fail_largest_unsized(rows):
-            await self._propose(outgrown)  # before aria2 fails on the full disk: the reason would be lost
+        table = self._replica.table
+        # Before the plan, because that restarts the downloads that have lost their connections.
+        await self._adjust_aria2(table)
+        tasks, failures = self._validate(table.assigned_to(self._replica.node_id))
+        tasks, misplaced = self._split_misplaced(tasks)
+        self._keep_only(tasks)
+        # Before the plan, because that stops all downloads on a full disk, and then the one that filled it is unknown.
+        if outgrown := self._fail_largest_unsized(tasks):
+            await self._propose(outgrown)
             self._wake()
             return
-        commands += self._crash_commands(rows) + self._runner.validator_commands(rows)
-        plan = self._plan(rows)
-        for add in (action for action in plan if isinstance(action, AddDownload)):
-            with self._errors.guard(add.task.id):
-                self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
-        reports, deferred = await self._runner.carry_out(plan)
-        if (commands := commands + reports) and await self._propose(commands):
-            self._wake()
-        await self._errors.report()
-        stopped = (table.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
-        spares = [task.id for task in stopped if task and me in task.spare_nodes]
-        await self._staging.measure_spares(spares, self._errors.guard)
+        # Before the plan is executed, because that removes and replaces the downloads that these commands describe.
+        commands = failures + self._crash_commands(tasks) + self._runner.validator_commands(tasks)
+        result = await self._execute(self._plan(tasks))
+        await self._report(commands + result.commands)
+        # After the plan, because these two apply only to tasks whose downloads it has stopped.
+        await self._measure_spares(table)
         await self._withdraw(misplaced)
-        await self._make_room(rows)
-        if deferred:
-            raise deferred
+        await self._make_room(tasks)
+        # Last, so that the results of the other tasks are reported in spite of it.
+        if result.error:
+            raise result.error
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         me = self._replica.node_id
@@ -213,24 +207,16 @@ class Worker:
             or applied.members_changed
             or applied.settings_changed
             or self._replica.table.deletions_on(me)
-            or any(row and me in (row.node, *row.spare_nodes) for change in applied.changes for row in change)
+            or any(task and me in (task.node, *task.spare_nodes) for change in applied.changes for task in change)
         ):
             self._wake()
 
-    async def _propose(self, commands: list[Command]) -> bool:
-        """Return whether any of the commands has reached the log."""
-        outcomes = await self._errors.propose(commands)
-        for command, outcome in outcomes:
-            if isinstance(outcome, Refusal):
-                log.info("command rejected", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]
-                if isinstance(command, CompleteEarlier):
-                    self._staging.mark_rejected(command.task)
-            elif isinstance(command, Complete):
-                self._completion_rate = self._completion_rate.updated(1, _now())
-                self.on_completed()
-        return bool(outcomes)
+    # -- observe ------------------------------------------------------------------------------------------------
 
-    # -- actual state -------------------------------------------------------------------------------------------
+    async def _observe(self) -> bool:
+        """Read the state of aria2, the disk and the staging folders. Return False while no plan can be made."""
+        await self._poll()
+        return await self._refresh_folders()
 
     async def _poll(self) -> None:
         writable = self._health.writable
@@ -239,10 +225,10 @@ class Worker:
             self._usage.observe(self._aria2.downloads)
         self._cap_problem = self._usage.cap_problem()
         failed = any(map(_failed_by_node, self._aria2.downloads.values()))
-        condition = await self._health.check(fault, self._replica.table.settings, force=failed)
+        health = await self._health.check(fault, self._replica.table.settings, force=failed)
         if self._health.writable and not writable:
             self._staging.invalidate()
-        self._set_problem(condition.problem or self._cap_problem or self._round_problem)
+        self._set_problem(health.problem or self._cap_problem or self._round_problem)
 
     def _set_problem(self, problem: str) -> None:
         if problem != self.problem:
@@ -268,101 +254,74 @@ class Worker:
                 log.warning("staging folder missing", task=gid)
         return True
 
-    def _validate_rows(self, assigned: Iterable[Task]) -> tuple[list[Task], list[Command]]:
+    # -- plan --------------------------------------------------------------------------------------------------
+
+    async def _adjust_aria2(self, table: ClusterState) -> None:
+        """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
+        me = self._replica.node_id
+        await self._aria2.set_limits(table.members.get(me), table.settings, self.speed_limit)
+        await self._aria2.reorder(table.tasks)
+        for gid in self._aria2.forget_disconnected(table.members.get(me, self._me).address):
+            log.info("download reconnects from the new address", task=gid)
+
+    def _validate(self, assigned: Iterable[Task]) -> tuple[list[Task], list[Command]]:
         """Return the valid tasks, and a failure for each invalid one: the table is untrusted input, too."""
-        rows: list[Task] = []
-        refused: list[Command] = []
-        known, self._valid_specs = self._valid_specs, {}
+        tasks: list[Task] = []
+        failures: list[Command] = []
+        validated, self._valid_specs = self._valid_specs, {}
         for task in assigned:
-            if known.get(task.id) is not task.spec:
+            if validated.get(task.id) is not task.spec:
                 try:
-                    task_validation.check_before_download(task.id, self._secrets.decrypt(task.spec))
+                    task_validation.check_before_download(task.id, self._credentials.decrypt(task.spec))
                 except InvalidInput as error:
                     log.warning("task refused", task=task.id, field=error.field, reason=error.detail)
-                    refused.append(attempt_failed(task, BAD_OPTION, error.message))
+                    failures.append(attempt_failed(task, BAD_OPTION, error.message))
                     continue
                 except Exception as error:
                     self._errors.record(task.id, "validate", error)
                     continue
             self._valid_specs[task.id] = task.spec
-            rows.append(task)
-        return rows, refused
+            tasks.append(task)
+        return tasks, failures
 
-    def _split_misplaced(self, rows: Sequence[Task]) -> tuple[list[Task], list[Task]]:
+    def _split_misplaced(self, tasks: Sequence[Task]) -> tuple[list[Task], list[Task]]:
         """Separate the tasks that may run here from misplaced ones, which require a tag that this node lacks or are
         pinned to another node. Complete downloads are published in either case."""
         allowed: list[Task] = []
         misplaced: list[Task] = []
-        for task in rows:
+        for task in tasks:
             download = self._aria2.downloads.get(task.id)
             current = self._aria2.attempts.get(task.id) == task.attempt
-            whole = current and download is not None and download.status == "complete"
+            is_complete = current and download is not None and download.status == "complete"
             fits = self._me.may_run(task.spec.node, task.spec.tags.items())
-            (allowed if fits or whole else misplaced).append(task)
+            (allowed if fits or is_complete else misplaced).append(task)
         return allowed, misplaced
 
-    async def _withdraw(self, misplaced: Sequence[Task]) -> None:
-        """Return misplaced tasks to the leader once the table has this node's current tags. Before that, the leader
-        would assign them here again."""
-        known = self._replica.table.members.get(self._me.id)
-        if known is None or (known.name, known.tags) != (self._me.name, self._me.tags):
-            return
-        stopped = [task for task in misplaced if not self.writes(task.id)]
-        if stopped:
-            await self._propose([Withdraw(task.id, task.attempt, self._misplaced_reason(task)) for task in stopped])
+    def _keep_only(self, tasks: Sequence[Task]) -> None:
+        self._runner.keep_only({task.id for task in tasks})
+        # Complete downloads are synced and published even if their task is no longer assigned here.
+        folders = self._staging.entries.items()
+        complete = (self._replica.table.tasks.get(id) for id, folder in folders if folder.content_hash is not None)
+        self._checks.keep_only({(task.id, task.attempt) for task in (*tasks, *complete) if task})
 
-    async def _make_room(self, rows: Sequence[Task]) -> None:
-        """Return stalled downloads to the leader if other tasks wait for their slots. They get another turn later."""
-        now = _now()
-        running = {
-            AttemptRef(task.id, task.attempt): download
-            for task in rows
-            if (download := self._aria2.downloads.get(task.id))
-            and download.status == "active"
-            and not download.seeding
-            and self._aria2.attempts.get(task.id) == task.attempt
-        }
-        self._stalls.observe({run: download.completed for run, download in running.items()}, now)
-        if commands := self._stalls.release_slots(self._replica.table, self._me.id, running, now):
-            log.info("stalled downloads make room", tasks=[command.task for command in commands])
-            await self._propose([*commands])
-
-    def _misplaced_reason(self, task: Task) -> str:
-        tags = task.spec.tags.items() - self._me.tags.items()
-        if tags:
-            return message("released.tags", node=self._me.name, tags=sorted(f"{key}={value}" for key, value in tags))
-        return message("released.pinned", node=task.spec.node)
-
-    def _keep_only(self, rows: Sequence[Task]) -> None:
-        self._runner.keep_only({task.id for task in rows})
-        tasks = self._replica.table.tasks
-        whole = [
-            tasks[task_id]
-            for task_id, folder in self._staging.entries.items()
-            if folder.content_hash is not None and task_id in tasks
-        ]
-        self._checks.keep_only({(task.id, task.attempt) for task in (*rows, *whole)})
-
-    # -- plan --------------------------------------------------------------------------------------------------
-
-    def _plan(self, rows: Sequence[Task]) -> list[Action]:
-        held, faulty = self._aria2.held_back(rows), self._condition.faulty
+    def _plan(self, tasks: Sequence[Task]) -> list[Action]:
+        held, faulty = self._aria2.held_back(tasks), self._health.health.faulty
         removals: list[Action] = (
             [] if faulty else [RemoveDownload(gid) for gid in sorted(held) if self._aria2.runs(gid)]
         )
         if faulty:
-            held = {task.id for task in rows}
+            held = {task.id for task in tasks}
         deletions = self._replica.table.deletions_on(self._replica.node_id) if self._replica.ready else ()
         planned = reconcile.plan(
             self._replica.node_id,
-            rows,
+            tasks,
             self._aria2.downloads,
             self._aria2.attempts,
             self._staging.entries,
             self._replica.table.tasks,
             self._handoffs.states(),
             held=held,
-            probes={a.probe for outages in self._replica.table.outages.values() for a in outages.values()},
+            probes={one.probe for outages in self._replica.table.outages.values() for one in outages.values()},
             deletions=(task_id for task_id in deletions if not self._errors.is_paused(task_id, DeleteFiles.__name__)),
             full=not self._health.writable or bool(self._cap_problem),
             seed=not self._cap_problem,
@@ -383,30 +342,94 @@ class Worker:
                 return None  # aria2 may still be writing although it doesn't answer
         return action
 
-    def _crash_commands(self, rows: Sequence[Task]) -> list[Command]:
+    def _crash_commands(self, tasks: Sequence[Task]) -> list[Command]:
         """Fail the tasks that crash aria2, so that this node doesn't run them again."""
-        tasks = {AttemptRef(task.id, task.attempt): task for task in rows}
+        by_attempt = {AttemptRef(task.id, task.attempt): task for task in tasks}
         commands: list[Command] = []
         for run, crashes in self._aria2.crashing:
-            if (task := tasks.get(run)) is not None:
+            if (task := by_attempt.get(run)) is not None:
                 log.error("download crashes aria2", task=run.task_id, ends=crashes)
                 commands.append(attempt_results.aria2_crashed(task, crashes))
         return commands
 
-    def _fail_largest_unsized(self, rows: Sequence[Task]) -> list[Command]:
+    def _fail_largest_unsized(self, tasks: Sequence[Task]) -> list[Command]:
         """Fail the largest download of unknown size if it filled the disk. The others can use the space it frees."""
-        downloads = [(self._aria2.downloads.get(task.id), task) for task in rows if not task.size]
+        downloads = [(self._aria2.downloads.get(task.id), task) for task in tasks if not task.size]
         unsized = [
             (d.completed, task.id, task) for d, task in downloads if d and not d.total and d.status != "complete"
         ]
-        if not self._condition.full or not unsized or (largest := max(unsized))[0] <= self._health.free:
+        if not self._health.health.full or not unsized:
             return []
-        log.warning("a download without a known size filled the disk", task=largest[1], bytes=largest[0])
-        return [attempt_results.filled_disk(largest[2], largest[0])]
+        size, _, largest = max(unsized)
+        if size <= self._health.free:
+            return []
+        log.warning("a download without a known size filled the disk", task=largest.id, bytes=size)
+        return [attempt_results.filled_disk(largest, size)]
 
-    @property
-    def _condition(self) -> NodeHealth:
-        return self._health.health
+    # -- execute and report ----------------------------------------------------------------------------------------
+
+    async def _execute(self, plan: Sequence[Action]) -> PlanResult:
+        # The meter comes first: it must know whether a download resumes, and adding one creates its staging folder.
+        for add in (action for action in plan if isinstance(action, AddDownload)):
+            with self._errors.guard(add.task.id):
+                self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
+        return await self._runner.carry_out(plan)
+
+    async def _report(self, commands: list[Command]) -> None:
+        """Propose the results of the round in one log entry, and then the errors of single tasks."""
+        if commands and await self._propose(commands):
+            self._wake()
+        await self._errors.report()
+
+    async def _propose(self, commands: list[Command]) -> bool:
+        """Return whether any of the commands has reached the log."""
+        outcomes = await self._errors.propose(commands)
+        for command, outcome in outcomes:
+            if isinstance(outcome, Refusal):
+                log.info("command rejected", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]
+                if isinstance(command, CompleteEarlier):
+                    self._staging.mark_rejected(command.task)
+            elif isinstance(command, Complete):
+                self._completion_rate = self._completion_rate.updated(1, _now())
+                self.on_completed()
+        return bool(outcomes)
+
+    async def _measure_spares(self, table: ClusterState) -> None:
+        stopped = (table.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
+        spares = [task.id for task in stopped if task and self._replica.node_id in task.spare_nodes]
+        await self._staging.measure_spares(spares, self._errors.guard)
+
+    async def _withdraw(self, misplaced: Sequence[Task]) -> None:
+        """Return misplaced tasks to the leader once the table has this node's current tags. Before that, the leader
+        would assign them here again."""
+        member = self._replica.table.members.get(self._me.id)
+        if member is None or (member.name, member.tags) != (self._me.name, self._me.tags):
+            return
+        stopped = [task for task in misplaced if not self.writes(task.id)]
+        if stopped:
+            await self._propose([Withdraw(task.id, task.attempt, self._misplaced_reason(task)) for task in stopped])
+
+    async def _make_room(self, tasks: Sequence[Task]) -> None:
+        """Return stalled downloads to the leader if other tasks wait for their slots. They get another turn later."""
+        now = _now()
+        running = {
+            AttemptRef(task.id, task.attempt): download
+            for task in tasks
+            if (download := self._aria2.downloads.get(task.id))
+            and download.status == "active"
+            and not download.seeding
+            and self._aria2.attempts.get(task.id) == task.attempt
+        }
+        self._stalls.observe({run: download.completed for run, download in running.items()}, now)
+        if commands := self._stalls.release_slots(self._replica.table, self._me.id, running, now):
+            log.info("stalled downloads make room", tasks=[command.task for command in commands])
+            await self._propose([*commands])
+
+    def _misplaced_reason(self, task: Task) -> str:
+        tags = task.spec.tags.items() - self._me.tags.items()
+        if tags:
+            return message("released.tags", node=self._me.name, tags=sorted(f"{key}={value}" for key, value in tags))
+        return message("released.pinned", node=task.spec.node)
 
 
 def _failed_by_node(download: Download) -> bool:

@@ -189,7 +189,7 @@ async def test_roles_are_reported_by_id(site: FakeSite) -> None:
 
 
 async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 5.0)
     leader, follower = site.nodes["m"], site.nodes["n"]
     async with served(follower) as ask, background_tasks(follower.heartbeats.run()):

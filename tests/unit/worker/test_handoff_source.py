@@ -3,7 +3,7 @@ import pytest
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
 from ariacluster_node.state.commands import Assign, Move, Pause, Remove, Start, Submit
 from ariacluster_node.storage.interface import Partial, PartialFile
-from ariacluster_node.worker import handoff as handoff_module
+from ariacluster_node.storage.partial_downloads import MAX_READ
 from ariacluster_node.worker.handoff import HandoffSource
 from tests.support.fake_site import SPEC, FakeSite, SiteNode
 
@@ -115,7 +115,7 @@ async def test_file_name_that_is_not_utf8_is_not_offered(site: FakeSite) -> None
     await stage.refuses(NotFound)
 
 
-@pytest.mark.parametrize(("offset", "length"), [(0, 6), (5, 1), (0, 0), (0, handoff_module.MAX_BLOCK + 1)])
+@pytest.mark.parametrize(("offset", "length"), [(0, 6), (5, 1), (0, 0), (0, MAX_READ + 1)])
 async def test_block_must_be_within_file(site: FakeSite, offset: int, length: int) -> None:
     stage = await moved(site)
     with pytest.raises(InvalidInput):

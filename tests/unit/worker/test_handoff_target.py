@@ -57,7 +57,7 @@ async def half_way(
     """Transfer part of the data and block the rest."""
     monkeypatch.setattr(room, "FIRST_BLOCK", 2)
     monkeypatch.setattr(room, "MIN_BLOCK", 2)
-    monkeypatch.setattr(room, "MAX_BLOCK_SIZE", 2)
+    monkeypatch.setattr(room, "MAX_BLOCK", 2)
     write = target.storage.write
 
     async def writing(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
@@ -93,7 +93,7 @@ async def test_large_files_arrive_in_concurrent_blocks(
 ) -> None:
     monkeypatch.setattr(room, "FIRST_BLOCK", 1000)
     monkeypatch.setattr(room, "MIN_BLOCK", 1000)
-    monkeypatch.setattr(room, "MAX_BLOCK_SIZE", 4000)
+    monkeypatch.setattr(room, "MAX_BLOCK", 4000)
     source, target, _ = await site.up("abc")
     data = bytes(n % 251 for n in range(100_000))
     async with working(source, target):
@@ -290,7 +290,7 @@ async def test_slow_network_does_not_abandon_transfer(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(room, "STALL_TIMEOUT_S", 1.0)
-    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK_SIZE"):
+    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK"):
         monkeypatch.setattr(room, block, 10)
     source, target, _ = await site.up("abc")
     read, one = peers.read_partial, asyncio.Lock()

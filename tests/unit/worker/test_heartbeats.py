@@ -12,7 +12,7 @@ from ariacluster_node.cluster.peer_messages import Overview, ReportFrame
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
-from ariacluster_node.worker.heartbeats import HALF_LIFE, PeakSpeed
+from ariacluster_node.worker.heartbeats import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
 from tests.support.fake_site import FakeSite, SiteNode, turns, until, working
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 0.002)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 0.002)
     monkeypatch.setattr(heartbeats_module, "FIRST_RETRY_S", 0.0005)
     monkeypatch.setattr(heartbeats_module, "MAX_RETRY_S", 0.002)
     monkeypatch.setattr(heartbeats_module, "CLOCK_INTERVAL_S", float("inf"))
@@ -66,7 +66,7 @@ async def test_report_reaches_leader_with_node_status(site: FakeSite, monkeypatc
 
 async def test_problem_is_reported_at_once(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
         known = leader.node_status.reports()[node.me.id][0]
@@ -142,7 +142,7 @@ async def test_lost_stream_is_reopened(site: FakeSite) -> None:
 
 async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     async with reporting(old, node, new):
         await until(lambda: old.node_status.view(node.me.id).online and old.node_status.view(new.me.id).online)
         site.clock.advance(1)
@@ -159,7 +159,7 @@ async def test_reports_follow_new_leader(site: FakeSite, monkeypatch: pytest.Mon
 
 async def test_new_leader_does_not_wait_for_slow_disk(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: old.node_status.view(node.me.id).online)
         monkeypatch.setattr(node.machine, "stats", asyncio.Event().wait)
@@ -291,7 +291,7 @@ async def test_refresh_waits_for_an_overview(site: FakeSite) -> None:
 
 async def test_refresh_uses_open_stream(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node, third = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     async with reporting(node):
         await until(lambda: leader.node_status.view(node.me.id).online)
         for turn in range(3):
@@ -304,7 +304,7 @@ async def test_refresh_uses_open_stream(site: FakeSite, monkeypatch: pytest.Monk
 
 async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     old, node, new = await site.up("abc")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     term, speak = site.consensus.term, heartbeats_module.LeaderStream.next
 
     async def mute_at_first(line: heartbeats_module.LeaderStream) -> Overview:
@@ -324,7 +324,7 @@ async def test_refresh_asks_new_leader_after_change(site: FakeSite, monkeypatch:
 
 async def test_refresh_does_not_wait_for_closed_stream(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node = await site.up("ab")
-    monkeypatch.setattr(heartbeats_module, "REPORT_PERIOD", 60.0)
+    monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)
     monkeypatch.setattr(heartbeats_module, "REFRESH_TIMEOUT_S", 60.0)
     monkeypatch.setattr(heartbeats_module.LeaderStream, "next", lambda _: asyncio.Event().wait())
     async with reporting(node):
@@ -385,7 +385,7 @@ def test_peak_halves_in_half_life() -> None:
     for second in range(61):
         reached = peak.update(8_000, float(second))
     assert reached == pytest.approx(8_000, rel=0.01)
-    for second in range(61, 61 + round(HALF_LIFE)):
+    for second in range(61, 61 + round(HALF_LIFE_S)):
         reached = peak.update(0, float(second))
     assert reached == pytest.approx(4_000, rel=0.02)
     for second in range(1_000, 1_060):

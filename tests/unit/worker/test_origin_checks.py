@@ -59,11 +59,11 @@ async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.Monkey
     asking = BackgroundChecks(origins, FakeDownloadStorage())
     async with asyncio.TaskGroup() as group:
         asking.attach(group, lambda: None)
-        rows = [row(number) for number in range(10)]
-        for task in rows:
+        tasks = [row(number) for number in range(10)]
+        for task in tasks:
             asking.result(CheckKind.SOURCE, task)
         await until(lambda: len(origins.asked) == 10 and not origins.in_flight)
-        assert [asking.result(CheckKind.SOURCE, task) for task in rows] == [CheckResult(PROBE)] * 10
+        assert [asking.result(CheckKind.SOURCE, task) for task in tasks] == [CheckResult(PROBE)] * 10
     assert origins.most == 3
 
 

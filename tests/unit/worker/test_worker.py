@@ -1114,7 +1114,7 @@ async def test_downloads_that_end_together_are_reported_together(
 
 
 async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "SMALL_FILE", 4)
+    monkeypatch.setattr(completion, "SMALL_FILE_BYTES", 4)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node, A)
@@ -1133,7 +1133,7 @@ async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: 
 
 
 async def test_flush_error_is_reported_at_publishing(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "SMALL_FILE", 4)
+    monkeypatch.setattr(completion, "SMALL_FILE_BYTES", 4)
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
@@ -1204,7 +1204,7 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
     node.storage.disk.clear()
     async with working(node):
         await downloading(site, node)
-        whole(node, A, data=b"x" * (completion.SMALL_FILE + 1))
+        whole(node, A, data=b"x" * (completion.SMALL_FILE_BYTES + 1))
         await until(lambda: A in node.storage.content_hashes)
         if word == "pause":
             await site.commit(Pause(A))
