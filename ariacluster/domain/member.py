@@ -33,6 +33,10 @@ def is_address(text: str) -> bool:
     return True
 
 
+DEFAULT_SLOTS = 5
+"""Simultaneous downloads of a node, as in aria2."""
+
+
 class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Limits that users set on a running node. `slots` None: use the node's own configuration. Speed limits in bytes
     per second for all its downloads together, 0 for no limit."""
@@ -61,7 +65,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     address: str
     port: int
     raft_address: str
-    slots: int = 5
+    slots: int = DEFAULT_SLOTS
     tags: dict[str, str] = {}
     version: str = ""
     witness: bool = False

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 
+from ariacluster.domain.member import DEFAULT_SLOTS
 from ariacluster_node.aria2.download_options import CONNECTIONS, SPLIT
 from ariacluster_node.aria2.interface import Aria2Limits
 
@@ -22,7 +23,7 @@ class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
     discovery on the LAN.
     """
 
-    slots: int = 5
+    slots: int = DEFAULT_SLOTS
     dht: bool = True
     lpd: bool = True
     listen_port: int | None = None
