@@ -1,4 +1,4 @@
-"""Finds other installed Python versions and installs the domain's dependencies for them."""
+"""Finds other installed Python versions and installs the state machine's dependencies for them."""
 
 import os
 import shutil
@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
 
-NEEDS = ("msgspec==0.19.0", "sortedcontainers==2.4.0")
-"""The oldest supported versions (pyproject.toml). The cluster state must not depend on them either."""
+NEEDS = ("msgspec==0.19.0", "sortedcontainers==2.4.0", "structlog")
+"""Pinned to the oldest supported versions (pyproject.toml): the cluster state must not depend on them either."""
 
 
 class Python(NamedTuple):
@@ -22,7 +22,7 @@ class Python(NamedTuple):
     packages: Path
 
     def run(self, script: Path, *arguments: str) -> "subprocess.Popen[str]":
-        path = os.pathsep.join((str(self.packages), str(ROOT)))
+        path = os.pathsep.join((str(self.packages), str(ROOT), str(ROOT / "node")))
         env = {"PATH": os.environ["PATH"], "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1", "LC_ALL": "C"}
         return subprocess.Popen(
             [self.program, str(script), *arguments], env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -65,7 +65,7 @@ def _programs() -> Iterator[str]:
 
 def _install(packages: Path, version: str) -> str:
     """Install `NEEDS` with this Python's pip. Return the error, if any."""
-    if (packages / "complete").exists():
+    if (packages / "+".join(NEEDS)).exists():
         return ""
     done = subprocess.run(
         [
@@ -78,5 +78,5 @@ def _install(packages: Path, version: str) -> str:
     )  # fmt: skip
     if done.returncode:
         return (done.stderr.strip().splitlines() or ["pip failed"])[-1]
-    (packages / "complete").touch()
+    (packages / "+".join(NEEDS)).touch()
     return ""

@@ -1,6 +1,6 @@
 """Apply a recorded log, with snapshots, restarts and a merge, and print a digest of each resulting state.
 
-`python replay.py LOG` needs `ariacluster`, msgspec and sortedcontainers, and runs on every supported Python version.
+`python replay.py LOG` needs the sources and `pythons.NEEDS`, and runs on every supported Python version.
 """
 
 import hashlib

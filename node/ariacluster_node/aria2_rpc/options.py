@@ -86,7 +86,7 @@ MAX_SLOTS, MAX_SPEED = 1_000, 2**50
 """Highest limits of one node: downloads at a time, and bytes per second. aria2 accepts any number."""
 
 DOWNLOAD_LIMIT = "max-overall-download-limit"
-"""The cluster's `speed_share`, which the leader divides by demand."""
+"""The cluster's `speed_limit`, which the leader divides by demand."""
 
 NODE_LIMITS = {
     "max-concurrent-downloads": "slots",
