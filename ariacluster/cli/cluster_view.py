@@ -21,6 +21,7 @@ from ariacluster.cli.render import (
     table,
 )
 from ariacluster.cli.safe_text import elide, plain
+from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.resources import ClusterResource, HistoryEntry, NodeResource, StatusResource
 
@@ -86,7 +87,7 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
             _slots(node),
             Cell(_limits(node), "dim"),
             *_load(node),
-            Cell(_address(node)),
+            Cell(host_port(node.address, node.port)),
             Cell(pairs(node.tags)),
             Cell(node.version, "dim"),
             Cell(units.format_age(node.last_seen, now) if node.last_seen else "never", "dim"),
@@ -107,7 +108,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("draining", Text(plain(drain_sentence(node)), style="yellow")),
         ("problem", Text(plain(node.problem), style="red")),
         ("role", Text((f"{LEADER} leader" if node.role == "leader" else plain(node.role)) + _witness(node))),
-        ("address", Text(plain(_address(node)))),
+        ("address", Text(plain(host_port(node.address, node.port)))),
         ("slots", _slots(node)),
         ("speed", Text(f"↓ {units.format_size(node.download_speed)}/s   ↑ {units.format_size(node.upload_speed)}/s")),
         ("limits", Text(_limits(node))),
@@ -291,10 +292,6 @@ def _witness(node: NodeResource) -> str:
 
 def _accepts_tasks(node: NodeResource) -> bool:
     return node.status == "online" and not node.problem
-
-
-def _address(node: NodeResource) -> str:
-    return f"[{node.address}]:{node.port}" if ":" in node.address else f"{node.address}:{node.port}"
 
 
 ICONS = {

@@ -22,6 +22,7 @@ QUIT = frozenset(b"qQ")
 ESCAPE = b"\x1b"
 """Quits only if it comes alone: the codes of arrow keys start with it, too."""
 
+QUIT_HINT = "q: quit (downloads continue)"
 EXIT_MESSAGE = "Downloads continue in the background."
 
 Draw = Callable[[int, int], Sequence[Text]]

@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.domain.errors import InvalidInput
 
@@ -25,7 +26,7 @@ def confirm_or_exit(output: Output, sentences: Sequence[str], question: str, yes
         raise InvalidInput("This needs confirmation. Run it again with `--yes`.", field="--yes")
     if not confirm(question):
         output.say("Nothing was changed.")
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
 
 
 def confirm(question: str) -> bool:

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.cluster_view import cluster_problems, counts, drains, event_line, head, headline, status_document
-from ariacluster.cli.fullscreen import show
+from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import rows
 from ariacluster.cli.render import LEADER, NODE, UNKNOWN, Cell, Column, slots, sparkline, table
@@ -19,11 +19,8 @@ from ariacluster.cli.safe_text import elide, plain
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.messages import to_text
-from ariacluster.protocol.events import Frame, Hello, History, Nodes, Summary
+from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
-
-PERIOD = 1.0
-"""Seconds between two points of the speed graphs, and between two records for a script."""
 
 HISTORY_LENGTH = 300
 """Seconds of speed history: more than a terminal is wide."""
@@ -119,8 +116,6 @@ _COLUMNS = [
 SPARK_NODE = 16
 MIN_EVENTS = 3
 """Rows for events, if there is space."""
-
-HINT = "q: quit (downloads continue)"
 
 
 def draw(state: DashboardState, width: int, height: int) -> list[Text]:
@@ -220,7 +215,7 @@ def _footer(state: DashboardState, width: int) -> Text:
     if state.stale:
         sentence = f"{plain(state.status.node.name)} is out of contact with the leader. Data may be outdated."
         return Text(elide(sentence, width), style="yellow")
-    return Text(elide(f"connected to {state.status.node.name}   {HINT}", width), style="dim")
+    return Text(elide(f"connected to {state.status.node.name}   {QUIT_HINT}", width), style="dim")
 
 
 async def watch_cluster(output: Output, client: NodeClient) -> None:

@@ -9,7 +9,7 @@ import typer
 from rich.text import Text
 
 from ariacluster.cli.cluster_view import counts
-from ariacluster.cli.fullscreen import show
+from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.safe_text import elide
@@ -17,22 +17,17 @@ from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_view import task_table
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FINAL, TaskState
+from ariacluster.domain.task import FINAL, UNFINISHED_STATES
 from ariacluster.protocol import routes
+from ariacluster.protocol.events import PERIOD
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import StatusResource, TaskResource
 from ariacluster.units import format_count, plural
 
-PERIOD = 1.0
-"""Seconds between two requests: nodes report once a second."""
-
 REQUEST_TIMEOUT = 3.0
 """Seconds after which the list says that the node doesn't answer."""
 
-UNFINISHED = [state.value for state in TaskState if state not in FINAL]
 FINISHED = [state.value for state in FINAL]
-
-HINT = "q: quit (downloads continue)"
 
 
 class TaskListState:
@@ -53,7 +48,7 @@ class TaskListState:
         if self.matching.state or self._sort:
             tasks, total = await self._page(self.matching.state, self._sort, limit)
         else:
-            tasks, total = await self._page(UNFINISHED, "", limit)
+            tasks, total = await self._page(UNFINISHED_STATES, "", limit)
             over, ended = await self._page(FINISHED, "-updated", max(1, limit - len(tasks)))
             tasks, total = [*tasks, *over][:limit], total + ended
         self.tasks, self.total, self.problem = tasks, total, ""
@@ -107,7 +102,7 @@ def draw(listing: TaskListState, width: int, height: int, now: datetime) -> list
     footer = (
         Text(elide(f"↻ reconnecting…  {listing.problem}", width), style="yellow")
         if listing.problem
-        else Text(elide(HINT, width), style="dim")
+        else Text(elide(QUIT_HINT, width), style="dim")
     )
     lines = lines[: max(1, height - 3)]
     lines += [Text()] * (height - 2 - len(lines))

@@ -10,12 +10,11 @@ import typer
 
 from ariacluster import units
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
-from ariacluster.domain.task import FINAL, Copies, Priority, TaskState
+from ariacluster.domain.task import UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
-PRIORITIES = tuple(priority.name.lower() for priority in Priority)
 
 ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_fields__} | {
     "url": "URL",
@@ -62,7 +61,7 @@ def states_of(values: Iterable[str]) -> list[str]:
     states: list[str] = []
     for name in (part.strip() for value in values for part in value.split(",")):
         if name == UNFINISHED:
-            states.extend(state.value for state in TaskState if state not in FINAL)
+            states.extend(UNFINISHED_STATES)
         elif name in STATES:
             states.append(name)
         else:

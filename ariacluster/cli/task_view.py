@@ -8,6 +8,7 @@ from rich.text import Text
 from ariacluster import units
 from ariacluster.cli.render import Cell, Column, bar, indent_wrapped, pairs, table, task_state
 from ariacluster.cli.safe_text import plain
+from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.resources import LiveResource, TaskResource
 
 SHADES = "·░▒▓█"
@@ -202,7 +203,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("file name", task.out),
         ("folder", task.dir),
         ("checksum", task.checksum),
-        ("priority", task.priority if task.priority != "normal" else None),
+        ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
         ("only on", task.node),
         ("deliver to", task.deliver_to),
         ("copies", str(task.copies or "")),

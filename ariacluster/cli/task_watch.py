@@ -10,7 +10,7 @@ from typing import Protocol
 
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FINAL, TaskState
+from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.resources import TaskResource
 
 INTERVAL = 0.5
@@ -29,7 +29,7 @@ MAX_MISSES = 4
 """Responses without a task before it counts as removed: a node that was just restarted may lag behind."""
 
 FINAL_STATES = frozenset(state.value for state in FINAL)
-RUNNING = tuple(state.value for state in TaskState if state not in FINAL and state is not TaskState.PAUSED)
+RUNNING = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
 
 
 class View(Protocol):

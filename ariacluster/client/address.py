@@ -9,7 +9,7 @@ from ariacluster.client import local_nodes
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol import routes
 
-ENVIRONMENT = "ARIACLUSTER_URL"
+URL_VARIABLE = "ARIACLUSTER_URL"
 LOCAL = f"http://127.0.0.1:{routes.DEFAULT_PORT}"
 
 
@@ -32,8 +32,8 @@ def configured_url(url_option: str | None, environ: Mapping[str, str]) -> str | 
     """Return the URL given by option or environment, else None."""
     if url_option is not None:
         return normalize(url_option, field="--url")
-    if environ.get(ENVIRONMENT):
-        return normalize(environ[ENVIRONMENT], field=ENVIRONMENT)
+    if environ.get(URL_VARIABLE):
+        return normalize(environ[URL_VARIABLE], field=URL_VARIABLE)
     return None
 
 

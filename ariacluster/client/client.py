@@ -168,18 +168,18 @@ class NodeClient:
         )
 
     async def history(
-        self, *, task: str = "", node: str = "", kinds: Iterable[str] = (), limit: int = 100, before: int | None = None
+        self,
+        *,
+        task: str = "",
+        node: str = "",
+        kinds: Iterable[str] = (),
+        limit: int | None = None,
+        before: int | None = None,
     ) -> list[HistoryEntry]:
         """Return the latest events, newest first; `before` (a `seq`) returns earlier ones."""
-        query = {"limit": str(limit)}
-        for name, text in (("task", task), ("node", node), ("kind", ",".join(kinds))):
-            if text:
-                query[name] = text
-        if before is not None:
-            query["before"] = str(before)
-        return self._transport.decode(
-            await self._transport.call("GET", routes.HISTORY, query=query), list[HistoryEntry]
-        )
+        query = _query(limit=limit, task=task, node=node, kind=",".join(kinds), before=before)
+        response = await self._transport.call("GET", routes.HISTORY, query=query)
+        return self._transport.decode(response, list[HistoryEntry])
 
     async def cluster(self) -> ClusterResource:
         return await self._transport.read(routes.CLUSTER, ClusterResource)
@@ -255,7 +255,7 @@ class NodeClient:
         files: Mapping[str, str | int] | None = None,
         sort: str = "",
         offset: int = 0,
-        limit: int = routes.DEFAULT_LIMIT,
+        limit: int | None = None,
         more: str | None = None,
     ) -> TaskPage:
         """Return one page of the task list.
@@ -263,11 +263,15 @@ class NodeClient:
         `more`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`, descending with a leading
         `-`. `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
         """
-        query = {"limit": str(min(limit, routes.MAX_LIMIT))}
-        named = {"state": ",".join(states), "node": node, "tag": ",".join(tags), "q": q, "sort": sort}
-        query |= {name: str(value) for name, value in {**named, **(files or {})}.items() if value}
-        if offset:
-            query["offset"] = str(offset)
+        query = _query(
+            limit=limit and min(limit, routes.MAX_LIMIT),
+            state=",".join(states),
+            node=node,
+            tag=",".join(tags),
+            q=q,
+            sort=sort,
+        )
+        query |= {name: str(value) for name, value in {**(files or {}), "offset": offset}.items() if value}
         answer = await self._transport.call("GET", more or routes.TASKS, query=None if more else query)
         tasks = self._transport.decode(answer, list[TaskResource])
         total = int(answer.total) if answer.total.isdecimal() else len(tasks)
@@ -338,9 +342,8 @@ class NodeClient:
             "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, safe=False
         )
 
-    async def share(self, ref: str, *, file: int = 0, expires_in: int = 86_400) -> ShareResource:
-        """Create a link to a file of a completed task, or with `file` 0 to all of them. `expires_in`: seconds."""
-        body = ShareRequest(file=file, expires_in=expires_in)
+    async def share(self, ref: str, body: ShareRequest) -> ShareResource:
+        """Create a link to files of a completed task."""
         return await self._transport.send("POST", fill_path(routes.TASK_SHARE, ref), body, ShareResource)
 
     async def revoke_links(self, ref: str) -> str:
@@ -391,6 +394,11 @@ def fill_path(path: str, ref: str) -> str:
     if ref in ("", ".", ".."):
         raise InvalidInput("client.no_id", field="id")
     return path.replace("{id}", quote(ref, safe="", errors="replace"))
+
+
+def _query(**values: str | int | None) -> dict[str, str]:
+    """Return query parameters without the empty ones, so that the node uses its defaults."""
+    return {name: str(value) for name, value in values.items() if value not in (None, "")}
 
 
 def _idempotency_header(key: str | None) -> dict[str, str]:

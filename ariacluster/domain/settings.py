@@ -17,6 +17,8 @@ MIN_FREE = 1_000_000_000
 
 DAY_S = 86_400
 
+MAX_SLOTS = 1_000
+
 
 MAX_ORIGINS = 64
 MAX_ORIGIN_CHARS = 255
@@ -102,7 +104,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ] = None
     slots: Annotated[
-        int | None, Setting("parallel downloads per node, unless set for the node", least=1, most=1_000)
+        int | None, Setting("parallel downloads per node, unless set for the node", least=1, most=MAX_SLOTS)
     ] = None
     deliver_to: Annotated[
         str | None,

@@ -71,6 +71,8 @@ ASSIGNED = frozenset({Q, D})
 FINAL = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED})
 """States that a task leaves only on a user's request."""
 
+UNFINISHED_STATES = tuple(state.value for state in TaskState if state not in FINAL)
+
 
 class Transition(NamedTuple):
     """A transition from any of `sources` to `target`. `when` describes its cause."""
@@ -112,6 +114,11 @@ class Priority(IntEnum):
     HIGH = 2
     URGENT = 3
 
+
+PRIORITIES = tuple(priority.name.lower() for priority in Priority)
+"""The names in the API, lowest first."""
+
+DEFAULT_PRIORITY = Priority.NORMAL.name.lower()
 
 Copies = int | Literal["all"]
 """Number of nodes that keep the files of a task."""

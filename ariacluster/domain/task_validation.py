@@ -16,7 +16,7 @@ from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, REFUSED
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import MAX_NAME_BYTES, STAGING, split_path
 from ariacluster.domain.pasted_links import clean_link, find_links
-from ariacluster.domain.task import Copies, Priority, TaskSpec, spec_size
+from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
 
 SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
@@ -68,7 +68,7 @@ def validate_task(
     options: Mapping[str, Any] | None = None,
     headers: Sequence[str] = (),
     checksum: str | None = None,
-    priority: str = "normal",
+    priority: str = DEFAULT_PRIORITY,
     tags: Mapping[str, str] | None = None,
     prefer_tags: Mapping[str, str] | None = None,
     node: str | None = None,
@@ -345,7 +345,7 @@ def _priority(name: str) -> Priority:
     try:
         return Priority[name.upper()]
     except KeyError:
-        known = ", ".join(priority.name.lower() for priority in Priority)
+        known = ", ".join(PRIORITIES)
         raise InvalidInput("input.priority", name=repr(name), valid=known, field="priority") from None
 
 

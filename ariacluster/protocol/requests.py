@@ -8,8 +8,10 @@ from typing import Annotated, Any
 
 import msgspec
 
-from ariacluster.domain.settings import SETTINGS, Setting
-from ariacluster.domain.task import Copies
+from ariacluster.domain.settings import DAY_S, MAX_SLOTS, SETTINGS, Setting
+from ariacluster.domain.task import DEFAULT_PRIORITY, Copies
+
+MIN_SHARE_LIFETIME_S, DEFAULT_SHARE_LIFETIME_S, MAX_SHARE_LIFETIME_S = 60, DAY_S, 366 * DAY_S
 
 Moment = Annotated[datetime, msgspec.Meta(tz=True)]
 """RFC 3339 with an offset: without one, the time would depend on the node's time zone."""
@@ -37,7 +39,7 @@ class TaskCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     options: dict[str, Any] = {}
     headers: list[str] = []
     checksum: str | None = None
-    priority: str = "normal"
+    priority: str = DEFAULT_PRIORITY
     tags: dict[str, str] = {}
     prefer_tags: dict[str, str] = {}
     node: str | None = None
@@ -108,12 +110,14 @@ class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     dry_run: bool = False
 
 
-class ShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `POST /tasks/{id}/share`. `file`: number of the file, from 1; 0: all files as one archive. `expires_in`:
     seconds."""
 
     file: Annotated[int, msgspec.Meta(ge=0, le=10_000_000)] = 0
-    expires_in: Annotated[int, msgspec.Meta(ge=60, le=366 * 86_400)] = 86_400
+    expires_in: Annotated[int, msgspec.Meta(ge=MIN_SHARE_LIFETIME_S, le=MAX_SHARE_LIFETIME_S)] = (
+        DEFAULT_SHARE_LIFETIME_S
+    )
 
 
 class MoveRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -140,14 +144,14 @@ class TransferRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 class DrainRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Body of `POST /nodes/{id}/drain`: seconds that running tasks get to finish."""
 
-    finish_within: Annotated[float, msgspec.Meta(ge=0, le=30 * 86_400)] = 0
+    finish_within: Annotated[float, msgspec.Meta(ge=0, le=30 * DAY_S)] = 0
 
 
 class NodePatch(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `PATCH /nodes/{id}`: only the named fields change. `slots` null: use the node's own configuration. Limits
     in bytes per second, 0 for none."""
 
-    slots: Annotated[int, msgspec.Meta(ge=1, le=1000)] | msgspec.UnsetType | None = msgspec.UNSET
+    slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_SLOTS)] | msgspec.UnsetType | None = msgspec.UNSET
     download_limit: Limit | msgspec.UnsetType = msgspec.UNSET
     upload_limit: Limit | msgspec.UnsetType = msgspec.UNSET
 

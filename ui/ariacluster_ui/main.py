@@ -16,11 +16,13 @@ import platformdirs
 import typer
 
 from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, program
-from ariacluster.client.address import LOCAL, local_url
+from ariacluster.client.address import LOCAL, URL_VARIABLE, local_url
 from ariacluster.domain.errors import InvalidInput, StartFailed
 from ariacluster.domain.member import host_port
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import DEFAULT_UI_PORT
+
+DEFAULT_HOST = "::"
 
 NICENESS = 3
 """The node's own work comes before that of the web app."""
@@ -35,7 +37,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Command line options. `urls`: nodes to follow, the first that answers."""
 
     urls: tuple[str, ...] = (LOCAL,)
-    host: str = "::"
+    host: str = DEFAULT_HOST
     port: int | None = None
     storage: Path = Path()
     allowed_hosts: tuple[str, ...] = ()
@@ -52,11 +54,13 @@ def ui(
         list[str] | None,
         typer.Option(
             help="URL of a node. If there are several, the first that answers is used. Default: the node on this machine.",
-            envvar="ARIACLUSTER_URL",
+            envvar=URL_VARIABLE,
             metavar="URL",
         ),
     ] = None,
-    host: Annotated[str, typer.Option(help="Address to listen on; :: is all addresses.", metavar="ADDRESS")] = "::",
+    host: Annotated[
+        str, typer.Option(help="Address to listen on; :: is all addresses.", metavar="ADDRESS")
+    ] = DEFAULT_HOST,
     port: Annotated[int | None, typer.Option(help=f"Port. Default: {DEFAULT_UI_PORT}, or the next free one.")] = None,
     storage: Annotated[str, typer.Option(help="Folder for the web app's own data.", metavar="FOLDER")] = "",
     allow_host: Annotated[

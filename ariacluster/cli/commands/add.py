@@ -21,12 +21,12 @@ from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
-from ariacluster.cli.task_options import ARGUMENTS, PRIORITIES, parse_copies, parse_pairs, parse_start_time
+from ariacluster.cli.task_options import ARGUMENTS, parse_copies, parse_pairs, parse_start_time
 from ariacluster.cli.task_view import locations
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.pasted_links import find_links
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task import DEFAULT_PRIORITY, MAX_DOCUMENT, PRIORITIES
 from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -109,7 +109,7 @@ async def add(
         typer.Option(
             "--priority", metavar="NAME", help=f"One of {', '.join(PRIORITIES)}.", autocompletion=lambda: PRIORITIES
         ),
-    ] = "normal",
+    ] = DEFAULT_PRIORITY,
     not_before: Annotated[
         str | None,
         typer.Option(

@@ -15,7 +15,7 @@ import typer.completion
 from ariacluster.cli.framework import COMPLETION_VARIABLE, Invocation, command
 from ariacluster.client.address import locate
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import FINAL, TRANSITIONS, TaskState
+from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
 
 SHELLS = ("bash", "zsh", "fish")
@@ -69,7 +69,7 @@ def complete_tasks(ctx: typer.Context) -> Completions:
     if ctx.command.name in TRANSITIONS:
         states = [state.value for state in TaskState if state in TRANSITIONS[ctx.command.name].sources]
     elif ctx.command.name in ("edit", "move", "watch"):
-        states = [state.value for state in TaskState if state not in FINAL]
+        states = list(UNFINISHED_STATES)
     else:
         states = []
     return _safe((task["id"], f"{task['status']}  {task['name']}") for task in CompletionSource(ctx).tasks(states))

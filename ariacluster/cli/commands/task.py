@@ -18,9 +18,6 @@ from ariacluster.protocol import routes
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import LiveResource, TaskResource
 
-DEFAULT_LIMIT = 100
-"""Number of tasks that `task ls` shows without `--limit` and `--all`."""
-
 
 def add_to(app: typer.Typer) -> None:
     examples = [
@@ -62,7 +59,7 @@ async def ls(
     ] = "",
     limit: Annotated[
         int, typer.Option("--limit", "-n", metavar="N", min=1, help="Show at most N tasks.")
-    ] = DEFAULT_LIMIT,
+    ] = routes.DEFAULT_LIMIT,
     everything: Annotated[bool, typer.Option("--all", "-a", help="Show all tasks, without a limit.")] = False,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Update continuously until Ctrl-C.")] = False,
 ) -> None:

@@ -15,7 +15,6 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
-    PRIORITIES,
     NodeOption,
     SearchOption,
     StateOption,
@@ -29,7 +28,7 @@ from ariacluster.cli.task_options import (
 )
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
-from ariacluster.domain.task import TRANSITIONS, TaskState
+from ariacluster.domain.task import PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
 from ariacluster.protocol.resources import BulkResult

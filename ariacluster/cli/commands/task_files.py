@@ -17,6 +17,12 @@ from ariacluster.cli.commands.task_actions import TaskArgument
 from ariacluster.cli.framework import Invocation, command
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import portable_paths
+from ariacluster.protocol.requests import (
+    DEFAULT_SHARE_LIFETIME_S,
+    MAX_SHARE_LIFETIME_S,
+    MIN_SHARE_LIFETIME_S,
+    ShareRequest,
+)
 from ariacluster.protocol.resources import TaskFilesResource
 
 if TYPE_CHECKING:
@@ -88,22 +94,27 @@ async def share(
     file: Annotated[
         int | None, typer.Option("--file", metavar="N", min=1, help="Share only this file, from 1.")
     ] = None,
-    lifetime: Annotated[str, typer.Option("--for", metavar="TIME", help="How long the link works: 1h, 7d.")] = "1d",
+    lifetime: Annotated[
+        str | None,
+        typer.Option(
+            "--for",
+            metavar="TIME",
+            help=f"How long the link works: 1h, 7d. Default: {DEFAULT_SHARE_LIFETIME_S // units.DAY}d.",
+        ),
+    ] = None,
     revoke: Annotated[bool, typer.Option("--revoke", help="Revoke all links to this task's files.")] = False,
 ) -> None:
     """Create a link to the files of a completed task, for a phone or another person on your network.
 
     The link works until it expires or you revoke it. Several files come as one zip archive.
     """
-    seconds = units.parse_duration(lifetime)
-    if seconds is None or not 60 <= seconds <= 366 * 86_400:
-        raise typer.BadParameter("Use a time from 1 minute to 1 year, such as 1h or 7d.", param_hint="--for")
+    request = ShareRequest() if lifetime is None else ShareRequest(expires_in=_parse_lifetime(lifetime))
     output = invocation.output
     async with invocation.client() as client:
         if revoke:
             output.say(await client.revoke_links(task))
             return
-        link = await client.share(task, file=file or 0, expires_in=int(seconds))
+        link = await client.share(task, msgspec.structs.replace(request, file=file or 0))
     if not output.for_people:
         output.document(link)
         return
@@ -113,6 +124,13 @@ async def share(
     if output.live:
         output.lines(_qr_code(link.url))
     output.note(f"It works until {link.expires_at.astimezone():%Y-%m-%d %H:%M}.")
+
+
+def _parse_lifetime(text: str) -> int:
+    seconds = units.parse_duration(text)
+    if seconds is None or not MIN_SHARE_LIFETIME_S <= seconds <= MAX_SHARE_LIFETIME_S:
+        raise typer.BadParameter("Use a time from 1 minute to 1 year, such as 1h or 7d.", param_hint="--for")
+    return int(seconds)
 
 
 def _qr_code(url: str) -> "list[Text]":

@@ -11,7 +11,7 @@ from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, PROCESS_
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
 from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.settings import settings_hash
+from ariacluster.domain.settings import MAX_SLOTS, settings_hash
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, shorten_trackers
 from ariacluster.messages import to_text
@@ -82,7 +82,7 @@ GLOBAL_DEFAULTS = DEFAULTS | PROCESS_OPTIONS
 MAX_STORED_CHARS = 8_192
 """Limit of all stored options together, so that they fit into one log entry."""
 
-MAX_SLOTS, MAX_SPEED = 1_000, 2**50
+MAX_SPEED = 2**50
 """Highest limits of one node: downloads at a time, and bytes per second. aria2 accepts any number."""
 
 DOWNLOAD_LIMIT = "max-overall-download-limit"

@@ -15,6 +15,7 @@ import platformdirs
 from ariacluster.domain.aria2_options import PROXY, is_proxy
 from ariacluster.domain.errors import ConfigError, InvalidInput
 from ariacluster.domain.member import DEFAULT_SLOTS
+from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
@@ -88,7 +89,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = False
     mdns: Annotated[bool, describe("Find other nodes with mDNS.")] = True
     tags: Annotated[dict[str, str], describe("Tags of this node (KEY = VALUE). A download can require tags.")] = {}
-    slots: Annotated[int, msgspec.Meta(ge=1, le=1000), describe("Number of simultaneous downloads.")] = DEFAULT_SLOTS
+    slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_SLOTS), describe("Number of simultaneous downloads.")] = (
+        DEFAULT_SLOTS
+    )
     witness: Annotated[
         bool, describe("Vote, but don't download. Two machines and a witness survive the loss of any one.")
     ] = False

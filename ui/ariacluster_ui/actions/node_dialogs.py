@@ -7,6 +7,7 @@ from nicegui import ui
 
 from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource
 from ariacluster_ui.dialog import checkbox_field, open_dialog, radio_field, text_field
@@ -103,7 +104,7 @@ def parse_limits(values: dict[str, Any], node: NodeResource) -> NodePatch:
     slots = str(values.get("slots", "")).strip()
     if not slots:
         changes["slots"] = None
-    elif not slots.isdecimal() or not 1 <= int(slots) <= 1000:
+    elif not slots.isdecimal() or not 1 <= int(slots) <= MAX_SLOTS:
         raise InvalidInput("limits.slots_invalid", field="slots")
     elif int(slots) != node.total_slots:
         changes["slots"] = int(slots)

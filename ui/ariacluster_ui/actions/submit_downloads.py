@@ -6,6 +6,7 @@ import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import format_ranges
+from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
 from ariacluster_ui.actions.task_dialogs import parse_tags
@@ -97,7 +98,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "node": str(values.get("node", "")).strip() or None,
         "deliver_to": str(values.get("deliver_to", "")).strip() or None,
         "copies": values.get("copies") or None,
-        "priority": str(values.get("priority", "")) or "normal",
+        "priority": str(values.get("priority", "")) or DEFAULT_PRIORITY,
         "tags": parse_tags(str(values.get("tags", "")), "tags"),
         "prefer_tags": parse_tags(str(values.get("prefer_tags", "")), "prefer_tags"),
         "headers": [line.strip() for line in str(values.get("headers", "")).split("\n") if line.strip()],

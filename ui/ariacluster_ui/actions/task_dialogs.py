@@ -8,8 +8,10 @@ import segno
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, format_ranges
-from ariacluster.protocol.requests import TaskPatch
+from ariacluster.domain.task import PRIORITIES
+from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch
 from ariacluster.protocol.resources import LiveFile, TaskResource
+from ariacluster.units import DAY, HOUR
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.dialog import (
     Field,
@@ -27,10 +29,10 @@ from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import with_selection
 
-PRIORITIES = ("low", "normal", "high", "urgent")
-
-LINK_LIFETIMES = {"hour": 3_600, "day": 86_400, "week": 7 * 86_400}
+LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
 """Seconds for which a shared link can work."""
+
+DEFAULT_LINK_LIFETIME = next(key for key, seconds in LINK_LIFETIMES.items() if seconds == DEFAULT_SHARE_LIFETIME_S)
 
 
 class TaskDialogs(TaskActions):
@@ -84,7 +86,7 @@ class TaskDialogs(TaskActions):
             if (lifetime := str(values.get("lifetime"))) == "revoke":
                 await self._finish(client.revoke_links(task.id), t("task.share.revoked", name=task.name))
                 return
-            link = await client.share(task.id, expires_in=LINK_LIFETIMES[lifetime])
+            link = await client.share(task.id, ShareRequest(expires_in=LINK_LIFETIMES[lifetime]))
             fields = [link_field("link", link.url, segno.make(link.url, micro=False).svg_data_uri(scale=5, border=2))]
             heading, text = t("task.share.ready"), t(f"task.share.until.{lifetime}")
             with self._layout.client.content:
@@ -92,7 +94,7 @@ class TaskDialogs(TaskActions):
 
         options = [(key, t(f"task.share.{key}"), "") for key in LINK_LIFETIMES]
         options.append(("revoke", t("task.share.revoke"), t("task.share.revoke_help")))
-        fields = [radio_field("lifetime", t("task.share.lifetime"), "day", options)]
+        fields = [radio_field("lifetime", t("task.share.lifetime"), DEFAULT_LINK_LIFETIME, options)]
         action = t("task.share.create")
         open_dialog(t("task.share.title"), t("task.share.text"), action=action, submit=submit, fields=fields)
 

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from ariacluster.domain.member import host_port
 from ariacluster.protocol.resources import NodeResource, TaskResource
 from ariacluster_ui.i18n import message_or_text
 from ariacluster_ui.presenters.tasks import list_row, short_row
@@ -22,7 +23,7 @@ def node_row(node: NodeResource, *, leader: str | None, color: int) -> dict[str,
         "leader": node.id == leader,
         "role": node.role,
         "witness": node.witness,
-        "address": f"[{node.address}]:{node.port}" if ":" in node.address else f"{node.address}:{node.port}",
+        "address": host_port(node.address, node.port),
         "host": node.address,
         "ui_port": node.ui_port,
         "folder": node.download_folder,
