@@ -275,7 +275,8 @@ def serve(
 
 def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
     quotas.limit_connections(server.config)
-    quotas.limit_messages(core.sio)
+    quotas.limit_incoming_events(core.sio)
+    quotas.limit_unsent_bytes(core.sio)
     run(server, sockets=[listener])
 
 

@@ -6,7 +6,7 @@ import time
 import weakref
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
@@ -15,24 +15,28 @@ from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 from ariacluster.domain.errors import Overloaded
 from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
 
-# Pairs are the limits for one visitor and for all.
 
-CONNECTIONS = (200, 800)
-"""A browser opens six, and one for each tab. Together with `NODE_REQUESTS`, they fit into the usual limit of 1,024 files."""
+class Limit(NamedTuple):
+    per_visitor: int
+    total: int
 
-NODE_REQUESTS = (48, 160)
+
+CONNECTIONS = Limit(200, 800)
+"""A browser opens six, plus one per tab. Together with `NODE_REQUESTS`, they fit into the usual limit of 1,024 open files."""
+
+NODE_REQUESTS = Limit(48, 160)
 """Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
 
 MAX_CONCURRENT_BATCHES = 2
 """Batches, imports and bulk actions of one visitor. The node has three slots for the web app, so one remains for others."""
 
-SESSIONS = (100, 400)
+SESSIONS = Limit(100, 400)
 """Pages, and sessions of Socket.IO. A page takes 0.4 MB, and stays for half a minute after its tab is closed."""
 
-UPLOAD_BYTES = (32 * 1024 * 1024, 128 * 1024 * 1024)
+UPLOAD_BYTES = Limit(32 * 1024 * 1024, 128 * 1024 * 1024)
 """Uploads that are being received or checked."""
 
-UNSENT_BYTES = (16 * 1024 * 1024, 64 * 1024 * 1024)
+UNSENT_BYTES = Limit(16 * 1024 * 1024, 64 * 1024 * 1024)
 """Messages of Socket.IO that wait for the browser."""
 
 SMALL_BACKLOG_BYTES = 256 * 1024
@@ -48,13 +52,13 @@ EVENT_BURST_S, EVENT_SHARE = 3.0, 0.5
 """Processor time that the events of a visitor's pages may take at once, and their share of the time in the long run."""
 
 MIN_EVENT_S = 0.005
-"""An event counts at least this much, because its handler may continue later."""
+"""Minimum cost of an event. Only the time until its handler first waits is measured."""
 
 EVENT_BYTES_PER_S = 3_000_000
 """An event also counts by its size: handlers keep it while they wait, and NiceGUI keeps their answers for a minute."""
 
 CONTAINER_BYTES = 30
-"""Size that each list or object in an event adds."""
+"""Bytes added for each list or object in an event, because it takes more memory than its text."""
 
 _ALLOWED_PACKET = re.compile(r'2\["event",|[0-3].{0,2000}\Z')
 """Only the events of a page may be long. Socket.IO and NiceGUI keep or repeat parts of other packets, and all attachments."""
@@ -99,13 +103,10 @@ class _EventBudget:
         self._empty_at[client] = self._empty_at.get(client, now) + cost_s / EVENT_SHARE
 
 
-def limit_messages(server: Any) -> None:
-    """Limit the memory and the time that the sessions of a Socket.IO server take. Its queues have no limit."""
-    engine = server.eio
-    receive, send = engine.handlers["message"], engine.send_packet
-    visitors, sessions = Quota(*UNSENT_BYTES), Quota(SMALL_BACKLOG_BYTES)
-    budget = _EventBudget()
-    server.async_handlers = False  # so that `receive` includes the handler; those of NiceGUI don't wait
+def limit_incoming_events(server: Any) -> None:
+    """Limit the processor time that each visitor's events take on a Socket.IO server, and drop unexpected packets."""
+    receive, budget = server.eio.handlers["message"], _EventBudget()
+    server.async_handlers = False  # run each handler inside `receive`, so that its time is counted
 
     async def receive_limited(sid: str, data: object) -> None:
         if sid not in server.environ or not isinstance(data, str) or not _ALLOWED_PACKET.match(data):
@@ -114,50 +115,59 @@ def limit_messages(server: Any) -> None:
         if data == "0" or _ACK.fullmatch(data):
             await receive(sid, data)
         elif budget.is_spent(address):
-            await close(sid)
+            await _close_session(server, sid)
         else:
             try:
                 await receive(sid, data)
             finally:
                 budget.spend(address, data, time.thread_time() - began)
 
+    server.eio.on("message", receive_limited)
+
+
+def limit_unsent_bytes(server: Any) -> None:
+    """Close the sessions of a Socket.IO server whose browsers don't read. The server's own queues have no limit."""
+    send = server.eio.send_packet
+    by_visitor, by_session = Quota(*UNSENT_BYTES), Quota(SMALL_BACKLOG_BYTES)
+
     def release(address: str, sid: str, size: int) -> None:
-        visitors.release(address, size)
-        sessions.release(sid, size)
+        by_visitor.release(address, size)
+        by_session.release(sid, size)
 
     async def send_counted(sid: str, packet: Any) -> None:
         if sid not in server.environ:
             return
         address, size = address_of(server.environ[sid]), len(packet.data) + PACKET_OVERHEAD_BYTES
         weakref.finalize(packet, release, address, sid, size)  # the library doesn't tell when it has sent or dropped it
-        if any([visitors.take(address, size), sessions.take(sid, size)]):
+        # Both quotas must count the packet, because `release` subtracts it from both.
+        if any([by_visitor.take(address, size), by_session.take(sid, size)]):
             await send(sid, packet)
         else:
-            await close(sid)
+            await _close_session(server, sid)
 
-    async def close(sid: str) -> None:
-        if (socket := engine.sockets.get(sid)) is None:
-            return
-        await socket.close(wait=False, abort=True)
-        while not socket.queue.empty():
-            socket.queue.get_nowait()
-            socket.queue.task_done()
-        socket.queue.put_nowait(None)  # ends the WebSocket, so that the page connects again
+    server.eio.send_packet = send_counted
 
-    engine.on("message", receive_limited)
-    engine.send_packet = send_counted
+
+async def _close_session(server: Any, sid: str) -> None:
+    """Drop the session's unsent packets and end its WebSocket, so that the page connects again."""
+    if (socket := server.eio.sockets.get(sid)) is None:
+        return
+    await socket.close(wait=False, abort=True)
+    while not socket.queue.empty():
+        socket.queue.get_nowait()
+        socket.queue.task_done()
+    socket.queue.put_nowait(None)  # Engine.IO's signal to end the connection
 
 
 class _WebSocket(WSProtocol):
     def handle_ping(self, event: Any) -> None:
-        if self.writable.is_set():  # or the answers to a client that doesn't read would pile up
+        if self.writable.is_set():  # otherwise pongs would pile up for a client that doesn't read
             super().handle_ping(event)
 
 
 def limit_connections(config: uvicorn.Config) -> None:
     """Limit the number of connections, and the memory that each can take."""
-    share, total = CONNECTIONS
-    quota = Quota(share)
+    quota = Quota(CONNECTIONS.per_visitor)
     addresses: dict[asyncio.Transport, str] = {}
 
     def close(transport: asyncio.Transport) -> None:
@@ -172,7 +182,8 @@ def limit_connections(config: uvicorn.Config) -> None:
                 addresses[transport] = (transport.get_extra_info("peername") or ("",))[0]
                 if not quota.take(addresses[transport]):
                     close(transport)
-                elif len(addresses) > total:  # or a few hosts could keep everybody out, even ones that have no access
+                elif len(addresses) > CONNECTIONS.total:
+                    # Refusing the new connection would let a few hosts keep everybody out, even hosts without access.
                     close(oldest_of_greediest(addresses))
 
         def connection_lost(self, exc: Exception | None) -> None:
