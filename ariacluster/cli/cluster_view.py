@@ -8,15 +8,15 @@ from rich.text import Text
 from ariacluster import units
 from ariacluster.cli.render import (
     LEADER,
-    TASK,
-    UNKNOWN,
+    TASK_ICONS,
+    UNKNOWN_ICON,
     Cell,
     Column,
     bar,
     flow,
+    format_pairs,
     indent_wrapped,
     node_state,
-    pairs,
     slots,
     table,
 )
@@ -25,32 +25,32 @@ from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.resources import ClusterResource, HistoryEntry, NodeResource, StatusResource
 
-_GLANCE = [
+_OVERVIEW_COLUMNS = [
     Column(),
-    Column("NODE", least=16),
+    Column("NODE", min_width=16),
     Column("STATE"),
     Column("SLOTS"),
-    Column("DOWN", right=True, keep=5),
-    Column("UP", right=True, keep=2),
-    Column("DISK FREE", right=True, keep=4),
-    Column("CPU", right=True, keep=3),
+    Column("DOWN", right=True, priority=5),
+    Column("UP", right=True, priority=2),
+    Column("DISK FREE", right=True, priority=4),
+    Column("CPU", right=True, priority=3),
 ]
 
-_LIST = [
+_LIST_COLUMNS = [
     Column(),
-    Column("NODE", least=16),
+    Column("NODE", min_width=16),
     Column("STATE"),
-    Column("ROLE", keep=9),
+    Column("ROLE", priority=9),
     Column("SLOTS"),
-    Column("LIMITS", keep=3),
-    Column("DOWN", right=True, keep=10),
-    Column("UP", right=True, keep=4),
-    Column("DISK FREE", right=True, keep=8),
-    Column("CPU", right=True, keep=3),
-    Column("ADDRESS", least=16, keep=7),
-    Column("TAGS", least=12, keep=2),
-    Column("VERSION", keep=1),
-    Column("SEEN", right=True, keep=6),
+    Column("LIMITS", priority=3),
+    Column("DOWN", right=True, priority=10),
+    Column("UP", right=True, priority=4),
+    Column("DISK FREE", right=True, priority=8),
+    Column("CPU", right=True, priority=3),
+    Column("ADDRESS", min_width=16, priority=7),
+    Column("TAGS", min_width=12, priority=2),
+    Column("VERSION", priority=1),
+    Column("SEEN", right=True, priority=6),
 ]
 
 
@@ -67,12 +67,12 @@ def status_document(status: StatusResource, nodes: Sequence[NodeResource]) -> St
 
 def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the cluster, its nodes and the number of tasks."""
-    lines = [*head(status, width), *mode(status, width), Text()]
+    lines = [*header_lines(status, width), *mode_lines(status, width), Text()]
     rows = [[_leader_mark(n), Cell(n.name, "bold"), node_state(n.status), _slots(n), *_load(n)] for n in nodes]
-    lines.extend(table(_GLANCE, rows, width))
-    lines.extend(drains(nodes, width))
-    lines.extend(cluster_problems(status, nodes, width))
-    lines.extend([Text(), *counts(status, width)])
+    lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
+    lines.extend(drain_lines(nodes, width))
+    lines.extend(cluster_problem_lines(status, nodes, width))
+    lines.extend([Text(), *task_count_lines(status, width)])
     return lines
 
 
@@ -88,15 +88,15 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
             Cell(_limits(node), "dim"),
             *_load(node),
             Cell(host_port(node.address, node.port)),
-            Cell(pairs(node.tags)),
+            Cell(format_pairs(node.tags)),
             Cell(node.version, "dim"),
             Cell(units.format_age(node.last_seen, now) if node.last_seen else "never", "dim"),
         ]
         for node in nodes
     ]
-    shown = [i for i, column in enumerate(_LIST) if column.title != "LIMITS" or any(map(_limits, nodes))]
-    lines = table([_LIST[i] for i in shown], [[row[i] for i in shown] for row in rows], width)
-    return [*lines, *drains(nodes, width), *problem_lines(nodes, width)]
+    shown = [i for i, column in enumerate(_LIST_COLUMNS) if column.title != "LIMITS" or any(map(_limits, nodes))]
+    lines = table([_LIST_COLUMNS[i] for i in shown], [[row[i] for i in shown] for row in rows], width)
+    return [*lines, *drain_lines(nodes, width), *node_problem_lines(nodes, width)]
 
 
 def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
@@ -117,7 +117,7 @@ def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
         ("downloads", Text(plain(node.download_folder))),
         ("cpu", Text(units.format_percent(node.cpu_usage))),
         ("memory", Text(units.format_percent(node.memory_usage))),
-        ("tags", Text(plain(pairs(node.tags)))),
+        ("tags", Text(plain(format_pairs(node.tags)))),
         ("version", Text(plain(node.version))),
         ("aria2", Text(plain(node.aria2_version))),
         ("uptime", Text(units.format_duration(node.uptime) if node.uptime else "")),
@@ -155,16 +155,16 @@ def cluster_details(cluster: ClusterResource, width: int) -> list[Text]:
     return lines
 
 
-def cluster_problems(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
+def cluster_problem_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the problems of the cluster, and those of nodes that they don't mention yet."""
     unmentioned = [node for node in nodes if not any(node.problem in problem for problem in status.problems)]
-    lines = problem_lines(unmentioned, width)
+    lines = node_problem_lines(unmentioned, width)
     for problem in status.problems:
         lines.extend(indent_wrapped(Text("! ", style="bold yellow"), Text(plain(problem), style="yellow"), width))
     return lines
 
 
-def head(status: StatusResource, width: int) -> list[Text]:
+def header_lines(status: StatusResource, width: int) -> list[Text]:
     """Return name, size, speed and leader of the cluster."""
     cluster = status.cluster
     name = Text.assemble((plain(cluster.name), "bold"), "  ", units.plural(cluster.members, "node"))
@@ -184,14 +184,14 @@ def head(status: StatusResource, width: int) -> list[Text]:
     return [*flow([name, down, up, slots_used], width, indent=2), *leadership]
 
 
-def mode(status: StatusResource, width: int) -> list[Text]:
+def mode_lines(status: StatusResource, width: int) -> list[Text]:
     """Return who can use the cluster."""
     is_open = status.cluster.mode == "open"
     text = "open: anyone on this network can use and join this cluster" if is_open else plain(status.cluster.mode)
     return flow([Text(text, style="dim")], width, indent=2)
 
 
-def headline(status: StatusResource) -> Text:
+def status_line(status: StatusResource) -> Text:
     """Return the status on one line, for logs."""
     cluster = status.cluster
     line = Text.assemble((plain(cluster.name), "bold"), "  ", units.plural(cluster.members, "node"))
@@ -203,7 +203,7 @@ def headline(status: StatusResource) -> Text:
     return line
 
 
-def counts(status: StatusResource, width: int) -> list[Text]:
+def task_count_lines(status: StatusResource, width: int) -> list[Text]:
     """Return the number of tasks per state, running ones first."""
     order = ["downloading", "queued", "pending", "paused", "completed", "failed", "canceled"]
     order += [state.value for state in TaskState if state.value not in order]
@@ -211,7 +211,7 @@ def counts(status: StatusResource, width: int) -> list[Text]:
     pieces = [Text(units.plural(status.total_tasks, "task"), style="bold")]
     for state in order:
         if number := status.tasks_by_status.get(state, 0):
-            icon = TASK.get(state, UNKNOWN)
+            icon = TASK_ICONS.get(state, UNKNOWN_ICON)
             count = Text.assemble(
                 (f"{icon.symbol} ", icon.style), (units.format_count(number), "bold"), f" {plain(state)}"
             )
@@ -219,7 +219,7 @@ def counts(status: StatusResource, width: int) -> list[Text]:
     return flow(pieces, width, indent=pieces[0].cell_len + 3)
 
 
-def problem_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
+def node_problem_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return a line for each node with a problem."""
     lines = []
     for node in nodes:
@@ -244,7 +244,7 @@ def drain_sentence(node: NodeResource) -> str:
     return f"{left}; each continues here until another node has a free slot"
 
 
-def drains(nodes: Sequence[NodeResource], width: int) -> list[Text]:
+def drain_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return a line for each draining node."""
     lines = []
     for node in nodes:
@@ -294,7 +294,7 @@ def _accepts_tasks(node: NodeResource) -> bool:
     return node.status == "online" and not node.problem
 
 
-ICONS = {
+EVENT_ICONS = {
     "task_completed": ("✓", "green"),
     "task_failed": ("✗", "red"),
     "task_attempt_failed": ("↻", "yellow"),
@@ -313,15 +313,14 @@ ICONS = {
 }
 """By kind of event; all others get a dot."""
 
-NARROW = 60
-"""Width below which the date is left out."""
+MIN_WIDTH_FOR_DATE = 60
 
-OTHER = ("·", "bright_black")
+OTHER_EVENT_ICON = ("·", "bright_black")
 
 
 def event_line(entry: HistoryEntry, width: int, *, short: bool = False) -> Text:
     """Return an event on one line; `short`: without the date, cut to `width`."""
-    head = _head(entry, short=short)
+    head = _time_and_icon(entry, short=short)
     sentence = elide(entry.text, width - head.cell_len) if short else plain(entry.text)
     return head.append(sentence).append(_requested_by(entry), style="dim")
 
@@ -329,11 +328,11 @@ def event_line(entry: HistoryEntry, width: int, *, short: bool = False) -> Text:
 def event_lines(entry: HistoryEntry, width: int) -> list[Text]:
     """Return an event with its text wrapped and indented."""
     body = Text(plain(entry.text)).append(_requested_by(entry), style="dim")
-    return indent_wrapped(_head(entry, short=width < NARROW), body, width)
+    return indent_wrapped(_time_and_icon(entry, short=width < MIN_WIDTH_FOR_DATE), body, width)
 
 
-def _head(entry: HistoryEntry, *, short: bool) -> Text:
-    symbol, style = ICONS.get(entry.kind, OTHER)
+def _time_and_icon(entry: HistoryEntry, *, short: bool) -> Text:
+    symbol, style = EVENT_ICONS.get(entry.kind, OTHER_EVENT_ICON)
     local = entry.at.astimezone()
     when = f"{local:%H:%M:%S}" if short else f"{local:%Y-%m-%d %H:%M:%S}"
     return Text.assemble((when, "dim"), "  ", (symbol, style), " ", no_wrap=True, end="")

@@ -56,7 +56,7 @@ class Invocation:
         self.url_option: str | None = None
         self.debug = False
 
-    def take(self, output: OutputFormat | None, url: str | None, debug: bool) -> None:
+    def update(self, output: OutputFormat | None, url: str | None, debug: bool) -> None:
         """Add the options of a group or command. Later ones on the command line override earlier ones."""
         self.format = output or self.format
         self.url_option = url if url is not None else self.url_option
@@ -86,8 +86,9 @@ class CommandWithSections(TyperCommand):
                 title = (
                     "Global options" if parameter.name in GLOBAL_OPTIONS else "Options" if is_option else "Arguments"
                 )
-                name = record[0] if is_option else record[0].partition(" <")[0]
-                sections[title].append((name, record[1].replace("x>=", "at least ")))
+                usage, text = record
+                name = usage if is_option else usage.partition(" <")[0]
+                sections[title].append((name, text.replace("x>=", "at least ")))
         for title, rows in sections.items():
             if rows:
                 with formatter.section(title):
@@ -105,7 +106,7 @@ def command(app: typer.Typer, name: str, *, examples: list[str], hidden: bool = 
             from ariacluster.cli.run import run_command
 
             invocation = invocation_of(ctx)
-            invocation.take(arguments.pop("output"), arguments.pop("url"), arguments.pop("debug"))
+            invocation.update(arguments.pop("output"), arguments.pop("url"), arguments.pop("debug"))
             raise typer.Exit(
                 run_command(lambda: work(invocation, **arguments), invocation.output, debug=invocation.debug)
             )
@@ -130,7 +131,7 @@ def group_callback(
     ctx: typer.Context, output: OutputOption = None, url: UrlOption = None, debug: DebugOption = False
 ) -> None:
     """Store the global options of a command group; without a subcommand, print its help."""
-    invocation_of(ctx).take(output, url, debug)
+    invocation_of(ctx).update(output, url, debug)
     if ctx.invoked_subcommand is None:
         typer.echo(ctx.get_help())
 

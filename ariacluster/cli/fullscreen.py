@@ -15,10 +15,10 @@ from rich.text import Text
 
 from ariacluster.cli.output import Output
 
-BEAT = 0.5
+REDRAW_INTERVAL_S = 0.5
 """Maximum seconds between two redraws: some bars and times move without new data."""
 
-QUIT = frozenset(b"qQ")
+QUIT_KEYS = frozenset(b"qQ")
 ESCAPE = b"\x1b"
 """Quits only if it comes alone: the codes of arrow keys start with it, too."""
 
@@ -39,7 +39,7 @@ async def show(output: Output, draw: Draw, feed: Feed) -> None:
     feeding = asyncio.ensure_future(feed(changed))
     quit_pressed = asyncio.Event()
     try:
-        with _keys(quit_pressed, changed), _resizes(changed), live:
+        with _reading_keys(quit_pressed, changed), _redrawing_on_resize(changed), live:
             while not quit_pressed.is_set() and not feeding.done():
                 changed.clear()
                 size = output.console.size
@@ -48,7 +48,7 @@ async def show(output: Output, draw: Draw, feed: Feed) -> None:
                     line.truncate(size.width)
                 live.update(Text("\n").join(lines), refresh=True)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(BEAT):
+                    async with asyncio.timeout(REDRAW_INTERVAL_S):
                         await changed.wait()
     finally:
         feeding.cancel()
@@ -59,7 +59,7 @@ async def show(output: Output, draw: Draw, feed: Feed) -> None:
 
 
 @contextlib.contextmanager
-def _keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterator[None]:
+def _reading_keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterator[None]:
     """Read single keys without echo."""
     if not sys.stdin.isatty():
         yield
@@ -70,7 +70,7 @@ def _keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterator[None]
         keys = os.read(stdin, 64)
         if not keys:
             loop.remove_reader(stdin)  # end of input
-        elif keys == ESCAPE or set(keys) & QUIT:
+        elif keys == ESCAPE or set(keys) & QUIT_KEYS:
             quit_pressed.set()
             changed.set()
 
@@ -85,7 +85,7 @@ def _keys(quit_pressed: asyncio.Event, changed: asyncio.Event) -> Iterator[None]
 
 
 @contextlib.contextmanager
-def _resizes(changed: asyncio.Event) -> Iterator[None]:
+def _redrawing_on_resize(changed: asyncio.Event) -> Iterator[None]:
     """Redraw at once when the window is resized."""
     if threading.current_thread() is not threading.main_thread():
         yield

@@ -106,14 +106,14 @@ class Output:
         if not self.for_people:
             # Arguments may contain bytes that are not UTF-8; JSON may not.
             subject = {key: value.encode(errors="backslashreplace").decode() for key, value in (about or {}).items()}
-            self._write(self.err, msgspec.json.encode({**subject, **_plain_problem(error)}).decode())
+            self._write(self.err, msgspec.json.encode(subject | msgspec.to_builtins(problem_of(error))).decode())
             return
         line = Text("error: ", style="bold red")
         for name in (about or {}).values():
             line.append(f"{plain(name)}: ", style="default")
         line.append(plain(error.detail), style="red")
         self.err_console.print(line, soft_wrap=True)
-        if error.field and not (about and error.field.startswith("url")):  # the line starts with that URL
+        if error.field and not (about and error.field.startswith("url")):  # otherwise the line already names the URL
             field, rest = re.fullmatch(r"([^.\[]*)[.\[]?(.*?)\]?", error.field, re.DOTALL).groups()  # type: ignore[union-attr]
             text = (arguments or {}).get(field)
             label, name = ("argument: ", f"{text} {rest}".rstrip()) if text else ("field: ", error.field)
@@ -126,13 +126,8 @@ class Output:
         stream.flush()
 
 
-def _plain_problem(error: AriaClusterError) -> dict[str, Any]:
-    plain: dict[str, Any] = msgspec.to_builtins(problem_of(error))
-    return plain
-
-
 def _console(stream: TextIO) -> Console:
-    # Names from outside must not be read as markup, emoji codes or numbers.
+    # rich would interpret markup and emoji codes in file names, and color their numbers.
     console = Console(file=stream, markup=False, emoji=False, highlight=False)
     if not console.is_terminal and not os.environ.get("COLUMNS"):
         console.width = PIPE_WIDTH

@@ -16,9 +16,9 @@ from ariacluster import units
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.framework import Invocation
 from ariacluster.cli.output import Output
-from ariacluster.cli.render import TASK, UNKNOWN, activity_bar, bar, indent_wrapped, task_state
+from ariacluster.cli.render import TASK_ICONS, UNKNOWN_ICON, Cell, activity_bar, bar, indent_wrapped, task_state
 from ariacluster.cli.safe_text import elide, plain
-from ariacluster.cli.task_view import locations, why
+from ariacluster.cli.task_view import locations, reason_text
 from ariacluster.cli.task_watch import FINAL_STATES, View, Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.resources import TaskResource
@@ -107,8 +107,8 @@ class LiveView:
         )
         self._task_speeds: dict[str, float] = {}
         self._began = time.monotonic()
-        self._beat = 0
-        self._last: Watch | None = None
+        self._redraws = 0
+        self._watch: Watch | None = None
 
     def __enter__(self) -> None:
         self._live.start()
@@ -117,8 +117,8 @@ class LiveView:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._live.stop()
-        if kind is None and self._last is not None and len(self._last.tasks) > 1:
-            self._output.sentence(_summary(self._last, time.monotonic() - self._began))
+        if kind is None and self._watch is not None and len(self._watch.tasks) > 1:
+            self._output.sentence(_summary(self._watch, time.monotonic() - self._began))
 
     def changed(self, task: TaskResource) -> None:
         if task.status in FINAL_STATES:
@@ -128,33 +128,33 @@ class LiveView:
                 self._output.sentence(Text(f"  {plain(place)}"))
 
     def gone(self, task: TaskResource) -> None:
-        icon = TASK["canceled"]
+        icon = TASK_ICONS["canceled"]
         name = elide(task.name, self._output.width // 2)
         self._output.sentence(Text.assemble((icon.symbol, icon.style), f" {name}  ", ("removed", "dim")))
 
     def draw(self, watch: Watch, problem: str) -> None:
-        self._last = watch
-        self._beat += 1
+        self._watch = watch
+        self._redraws += 1
         for task in watch.unfinished:
             before = self._task_speeds.get(task.id, float(task.download_speed))
             self._task_speeds[task.id] = before + SMOOTHING * (task.download_speed - before)
         size = self._output.console.size
-        lines = block(watch, self._task_speeds, size.width, size.height, self._beat, problem)
+        lines = block(watch, self._task_speeds, size.width, size.height, self._redraws, problem)
         self._live.update(Text("\n").join(lines), refresh=True)
 
 
 def block(
-    watch: Watch, task_speeds: dict[str, float], width: int, height: int, beat: int, problem: str = ""
+    watch: Watch, task_speeds: dict[str, float], width: int, height: int, redraws: int, problem: str = ""
 ) -> list[Text]:
     """Return the part that is redrawn: a line per unfinished task, as many as fit, and one with the totals."""
     tasks = sorted(watch.unfinished, key=lambda task: ORDER.get(task.status, 0))
     max_lines = max(3, height - 4)
     shown = tasks if len(tasks) <= max_lines else tasks[: max_lines - 1]
-    lines = rows(shown, task_speeds, width, beat)
+    lines = progress_rows(shown, task_speeds, width, redraws)
     if len(tasks) > len(shown):
         lines.append(Text(f"  … and {units.format_count(len(tasks) - len(shown))} more", style="dim"))
     if problem:
-        waiting = f"↻ reconnecting{'.' * (beat % 4):<3}  "
+        waiting = f"↻ reconnecting{'.' * (redraws % 4):<3}  "
         lines.append(
             Text(waiting, style="bold yellow").append(elide(problem, width - len(waiting) - 1), style="yellow")
         )
@@ -165,7 +165,7 @@ def block(
 
 def finished_lines(task: TaskResource, width: int) -> list[Text]:
     """Return the result of a finished task."""
-    icon = TASK.get(task.status, UNKNOWN)
+    icon = TASK_ICONS.get(task.status, UNKNOWN_ICON)
     if task.status == "completed":
         took = units.format_duration((task.updated_at - task.created_at).total_seconds())
         facts = f"  {units.format_size(task.total_bytes):>7}  {took:>11}"
@@ -179,39 +179,31 @@ def finished_lines(task: TaskResource, width: int) -> list[Text]:
         line.truncate(width)
         return [line]
     head = Text.assemble((f"{icon.symbol} ", icon.style), elide(task.name, max(MIN_NAME, width * 2 // 5)), "  ")
-    return indent_wrapped(head, Text(plain(why(task) or task.status), style=icon.style), width)
+    return indent_wrapped(head, Text(plain(reason_text(task) or task.status), style=icon.style), width)
 
 
-def rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], width: int, beat: int) -> list[Text]:
+def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], width: int, redraws: int) -> list[Text]:
     """Return a line per task, shorter than `width` cells. `task_speeds`: average speeds, for the time left."""
     gap = "  " if width >= 100 else " "
-    widths = [4, 12, 10, 6, min(12, max([len(plain(task.worker_name or "")) for task in tasks], default=0))]
-    kept = [0, 1, 2, 3, 4] if widths[4] else [0, 1, 2, 3]
+    widths = _number_widths(tasks, width, gap)
     names = max([cell_len(plain(task.name)) for task in tasks], default=MIN_NAME)
-    # Dropped in this order if the window is narrow: node, bytes, time left, speed, percent.
-    for column in (4, 1, 3, 2, 0):
-        left = width - 3 - sum(widths[i] + len(gap) for i in kept) - len(gap)
-        if left >= MIN_NAME + MIN_BAR:
-            break
-        if column in kept:
-            kept.remove(column)
-    left = max(MIN_NAME, width - 3 - sum(widths[i] + len(gap) for i in kept) - len(gap))
+    left = max(MIN_NAME, _space_for_name_and_bar(width, widths, gap))
     name_width = max(MIN_NAME, min(names, left - max(MIN_BAR, left * 2 // 5)))
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
-        icon = TASK.get(task.status, UNKNOWN)
+        icon = TASK_ICONS.get(task.status, UNKNOWN_ICON)
         name = elide(task.name, name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
         if task.status == "downloading":
-            line.append_text(_bar(task, bar_width, beat))
+            line.append_text(_bar(task, bar_width, redraws))
             cells = _numbers(task, task_speeds.get(task.id, 0.0))
-            for column in kept:
+            for column, column_width in widths.items():
                 text, style = cells[column]
-                text = elide(text, widths[column])
-                pad = " " * (widths[column] - cell_len(text))
-                line.append(gap + (text if column == 4 else pad + text), style=style)
+                text = elide(text, column_width)
+                pad = " " * (column_width - cell_len(text))
+                line.append(gap + (text if column == "node" else pad + text), style=style)
         else:
             rest = width - 4 - name_width - len(gap)
             line.append(elide(detail(task) or task.status, rest), style="dim" if task.status != "paused" else "yellow")
@@ -220,29 +212,44 @@ def rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], width: in
     return lines
 
 
-def _bar(task: TaskResource, width: int, beat: int) -> Text:
-    return bar(task.progress / 100, width) if task.total_bytes else activity_bar(beat, width)
+def _number_widths(tasks: Sequence[TaskResource], width: int, gap: str) -> dict[str, int]:
+    """Return the widths of the columns after the bar, without those that don't fit."""
+    widths = {"percent": 4, "bytes": 12, "speed": 10, "time_left": 6}
+    if node_width := max([len(plain(task.worker_name or "")) for task in tasks], default=0):
+        widths["node"] = min(12, node_width)
+    for least_important in ("node", "bytes", "time_left", "speed", "percent"):
+        if _space_for_name_and_bar(width, widths, gap) < MIN_NAME + MIN_BAR:
+            widths.pop(least_important, None)
+    return widths
 
 
-def _numbers(task: TaskResource, task_speeds: float) -> list[tuple[str, str]]:
-    """Return percent, bytes, speed, time left and node, each with its style."""
+def _space_for_name_and_bar(width: int, number_widths: dict[str, int], gap: str) -> int:
+    return width - 3 - sum(number_widths.values()) - len(gap) * (len(number_widths) + 1)
+
+
+def _bar(task: TaskResource, width: int, redraws: int) -> Text:
+    return bar(task.progress / 100, width) if task.total_bytes else activity_bar(redraws, width)
+
+
+def _numbers(task: TaskResource, average_speed: float) -> dict[str, Cell]:
     left = task.total_bytes - task.completed_bytes
-    return [
-        (units.format_percent(task.progress) if task.total_bytes else "", "bold"),
-        (units.format_progress(task.completed_bytes, task.total_bytes), "default"),
-        (units.format_speed(task.download_speed), "cyan"),
-        (units.format_time_left(left / task_speeds) if task.total_bytes and task_speeds >= 1 else "", "default"),
-        (task.worker_name or "", "dim"),
-    ]
+    time_left = units.format_time_left(left / average_speed) if task.total_bytes and average_speed >= 1 else ""
+    return {
+        "percent": Cell(units.format_percent(task.progress) if task.total_bytes else "", "bold"),
+        "bytes": Cell(units.format_progress(task.completed_bytes, task.total_bytes), "default"),
+        "speed": Cell(units.format_speed(task.download_speed), "cyan"),
+        "time_left": Cell(time_left, "default"),
+        "node": Cell(task.worker_name or "", "dim"),
+    }
 
 
 def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[str, float], width: int) -> Text:
     tasks = watch.tasks.values()
     failed = sum(task.status == "failed" for task in tasks)
     speed = sum(task.download_speed for task in unfinished)
-    known = all(task.total_bytes for task in unfinished)
+    sizes_known = all(task.total_bytes for task in unfinished)
     left = sum(task.total_bytes - task.completed_bytes for task in unfinished)
-    smooth = sum(task_speeds.get(task.id, 0.0) for task in unfinished)
+    average_speed = sum(task_speeds.get(task.id, 0.0) for task in unfinished)
     done = sum(task.completed_bytes for task in tasks)
     line = Text("  ", no_wrap=True, end="")
     line.append(
@@ -251,12 +258,12 @@ def _total(watch: Watch, unfinished: Sequence[TaskResource], task_speeds: dict[s
     if failed:
         line.append("  ").append(f"✗ {units.format_count(failed)} failed", style="red")
     if done:
-        whole = sum(task.total_bytes or task.completed_bytes for task in tasks)
-        line.append(f"  {units.format_progress(done, whole) if known else units.format_size(done)}")
+        total_bytes = sum(task.total_bytes or task.completed_bytes for task in tasks)
+        line.append(f"  {units.format_progress(done, total_bytes) if sizes_known else units.format_size(done)}")
     if speed:
         line.append(f"  {units.format_speed(speed)}", style="cyan")
-    if known and smooth >= 1:
-        line.append(f"  {units.format_time_left(left / smooth)} left")
+    if sizes_known and average_speed >= 1:
+        line.append(f"  {units.format_time_left(left / average_speed)} left")
     line.truncate(width - 1)
     return line
 
@@ -267,9 +274,9 @@ def _summary(watch: Watch, seconds: float) -> Text:
     parts = []
     for state in ("completed", "failed", "canceled", "paused"):
         if number := states.count(state):
-            parts.append(Text(f"{units.format_count(number)} {state}", style=TASK[state].style))
+            parts.append(Text(f"{units.format_count(number)} {state}", style=TASK_ICONS[state].style))
     if watch.gone:
-        parts.append(Text(f"{units.format_count(len(watch.gone))} removed", style=TASK["canceled"].style))
+        parts.append(Text(f"{units.format_count(len(watch.gone))} removed", style=TASK_ICONS["canceled"].style))
     text.append_text(Text(", ").join(parts))
     done = sum(task.total_bytes for task in watch.tasks.values() if task.status == "completed")
     return text.append(f"  {units.format_size(done)} in {units.format_duration(seconds)}", style="dim")
@@ -280,7 +287,7 @@ def detail(task: TaskResource) -> str:
     if task.status == "completed" and not task.delivering:
         return f"{units.format_size(task.total_bytes)}" + (f" on {task.worker_name}" if task.worker_name else "")
     where = f"on {task.worker_name}" if task.worker_name and task.status in ("queued", "downloading") else ""
-    reason = why(task)
+    reason = reason_text(task)
     if where:
         # The scheduler's reason starts with the name of the node, too.
         reason = reason.removeprefix(f"{task.worker_name}: ")

@@ -20,12 +20,13 @@ class Cell(NamedTuple):
 
 
 class Column(NamedTuple):
-    """`least`: minimum width when shrunk; 0: never shrinks. `keep`: the lowest value is dropped first; 0: never."""
+    """A column of a table. If the table is too wide, columns with a `min_width` shrink, and columns with a `priority` are
+    dropped, the lowest first."""
 
     title: str = ""
     right: bool = False
-    least: int = 0
-    keep: int = 0
+    min_width: int | None = None
+    priority: int | None = None
 
 
 Row = Sequence[Cell | Text]
@@ -35,16 +36,16 @@ def table(
     columns: Sequence[Column], rows: Sequence[Row], width: int, *, titles: bool = True, gap: str = GAP
 ) -> list[Text]:
     """Return a title line and the rows, each at most `width` cells wide."""
-    shown = [i for i in range(len(columns)) if titles or any(_cells(row[i]) for row in rows)]
+    shown = [i for i in range(len(columns)) if titles or any(_cell_width(row[i]) for row in rows)]
     natural = {
-        i: max([cell_len(columns[i].title) if titles else 0, *(_cells(row[i]) for row in rows)], default=0)
+        i: max([cell_len(columns[i].title) if titles else 0, *(_cell_width(row[i]) for row in rows)], default=0)
         for i in shown
     }
-    while _total({i: columns[i].least or natural[i] for i in shown}, gap, natural) > width:
-        droppable = [i for i in shown if columns[i].keep]
+    while _min_total_width({i: columns[i].min_width or natural[i] for i in shown}, gap, natural) > width:
+        droppable = {i: priority for i in shown if (priority := columns[i].priority) is not None}
         if not droppable:
             break
-        shown.remove(min(droppable, key=lambda i: columns[i].keep))
+        shown.remove(min(droppable, key=lambda i: droppable[i]))
     widths = _shrink({i: natural[i] for i in shown}, columns, width - len(gap) * (len(shown) - 1))
     lines = []
     if titles:
@@ -57,24 +58,24 @@ def table(
     return lines
 
 
-def _cells(cell: Cell | Text) -> int:
+def _cell_width(cell: Cell | Text) -> int:
     return cell.cell_len if isinstance(cell, Text) else cell_len(plain(cell.text))
 
 
-def _total(least: dict[int, int], gap: str, natural: dict[int, int]) -> int:
-    return sum(min(least[i], natural[i]) for i in least) + len(gap) * max(0, len(least) - 1)
+def _min_total_width(minimums: dict[int, int], gap: str, natural: dict[int, int]) -> int:
+    return sum(min(minimums[i], natural[i]) for i in minimums) + len(gap) * max(0, len(minimums) - 1)
 
 
 def _shrink(widths: dict[int, int], columns: Sequence[Column], available: int) -> dict[int, int]:
     """Shrink the widest column again and again until all fit or none can shrink."""
     widths = dict(widths)
     while (over := sum(widths.values()) - available) > 0:
-        shrinkable = [i for i in widths if columns[i].least and widths[i] > columns[i].least]
+        shrinkable = {i: minimum for i in widths if (minimum := columns[i].min_width) and widths[i] > minimum}
         if not shrinkable:
             break
         widest = max(shrinkable, key=lambda i: widths[i])
         others = [widths[i] for i in shrinkable if widths[i] < widths[widest]]
-        floor = max([columns[widest].least, *others])
+        floor = max([shrinkable[widest], *others])
         step = max(1, widths[widest] - floor)
         widths[widest] -= min(over, step)
     return widths
@@ -131,7 +132,7 @@ class Icon(NamedTuple):
     style: str
 
 
-TASK = {
+TASK_ICONS = {
     "pending": Icon("○", "bright_black"),
     "queued": Icon("◎", "cyan"),
     "downloading": Icon("↓", "bold blue"),
@@ -141,26 +142,26 @@ TASK = {
     "canceled": Icon("⊘", "bright_black"),
 }
 
-NODE = {
+NODE_ICONS = {
     "online": Icon("●", "green"),
     "busy": Icon("●", "yellow"),
     "draining": Icon("◐", "yellow"),
     "offline": Icon("○", "red"),
 }
 
-UNKNOWN = Icon("?", "magenta")
+UNKNOWN_ICON = Icon("?", "magenta")
 """For states that only a newer version knows."""
 
 LEADER = "★"
 
 
 def task_state(state: str) -> Cell:
-    icon = TASK.get(state, UNKNOWN)
+    icon = TASK_ICONS.get(state, UNKNOWN_ICON)
     return Cell(f"{icon.symbol} {state}", icon.style)
 
 
 def node_state(state: str) -> Cell:
-    icon = NODE.get(state, UNKNOWN)
+    icon = NODE_ICONS.get(state, UNKNOWN_ICON)
     return Cell(f"{icon.symbol} {state}", icon.style)
 
 
@@ -173,10 +174,10 @@ def bar(share: float, width: int, *, style: str = "blue") -> Text:
     return text.append("─" * (width - (halves + 1) // 2), style="bright_black")
 
 
-def activity_bar(beat: int, width: int, *, style: str = "blue") -> Text:
-    """Return a bar for an unknown size: a segment that moves by one cell per beat."""
+def activity_bar(redraws: int, width: int, *, style: str = "blue") -> Text:
+    """Return a bar for an unknown size: a segment that moves by one cell per redraw."""
     piece = max(1, width // 4)
-    start = beat % (2 * max(1, width - piece))
+    start = redraws % (2 * max(1, width - piece))
     start = min(start, 2 * (width - piece) - start)
     text = Text("─" * start, style="bright_black")
     text.append("━" * piece, style=style)
@@ -208,6 +209,6 @@ def slots(used: int, total: int, *, width: int = 8) -> Text:
     return text.append(f" {used}/{total}")
 
 
-def pairs(values: dict[str, str]) -> str:
+def format_pairs(values: dict[str, str]) -> str:
     """Return tags or options on one line."""
     return "  ".join(f"{key}={value}" for key, value in values.items())

@@ -29,7 +29,7 @@ def run_command(work: Callable[[], Awaitable[int | None]], output: Output, *, de
         except AriaClusterError as error:
             output.problem(error)
             if error.code == "not_reached" and _in_main_thread():
-                exit_now(ExitCode.NOT_REACHED)
+                exit_now(ExitCode.NOT_REACHED)  # `asyncio.run` would wait for a thread that hangs in DNS
             return exit_code(error)
 
     try:
@@ -58,12 +58,13 @@ async def _interruptible(work: Callable[[], Awaitable[int | None]]) -> int | Non
     """
     if not _in_main_thread():
         return await work()
-    received: list[int] = []
+    signal_exit_code: int | None = None
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
 
     def cancel(code: int) -> None:
-        received.append(code)
+        nonlocal signal_exit_code
+        signal_exit_code = signal_exit_code or code
         task.cancel()
 
     for number, code in SIGNALS.items():
@@ -71,8 +72,8 @@ async def _interruptible(work: Callable[[], Awaitable[int | None]]) -> int | Non
     try:
         return await work()
     finally:
-        if received:
-            exit_now(received[0])
+        if signal_exit_code:
+            exit_now(signal_exit_code)
 
 
 def _in_main_thread() -> bool:

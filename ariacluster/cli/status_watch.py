@@ -10,11 +10,19 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.cluster_view import cluster_problems, counts, drains, event_line, head, headline, status_document
+from ariacluster.cli.cluster_view import (
+    cluster_problem_lines,
+    drain_lines,
+    event_line,
+    header_lines,
+    status_document,
+    status_line,
+    task_count_lines,
+)
 from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
-from ariacluster.cli.progress_view import rows
-from ariacluster.cli.render import LEADER, NODE, UNKNOWN, Cell, Column, slots, sparkline, table
+from ariacluster.cli.progress_view import progress_rows
+from ariacluster.cli.render import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
 from ariacluster.cli.safe_text import elide, plain
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream
@@ -25,10 +33,10 @@ from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusRes
 HISTORY_LENGTH = 300
 """Seconds of speed history: more than a terminal is wide."""
 
-TOP = 30
+MAX_DOWNLOADS = 30
 """Number of downloads shown, the fastest ones."""
 
-LATEST = 20
+MAX_EVENTS = 20
 """Number of events kept."""
 
 SMOOTHING = 0.3
@@ -41,14 +49,14 @@ class DashboardState:
     def __init__(self, status: StatusResource, nodes: Sequence[NodeResource], latest: Sequence[HistoryEntry]) -> None:
         self.status = status
         self.nodes = {node.id: node for node in nodes}
-        self.latest: deque[HistoryEntry] = deque(sorted(latest, key=lambda entry: entry.seq), maxlen=LATEST)
+        self.latest: deque[HistoryEntry] = deque(sorted(latest, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
         self.top: list[TaskResource] = []
         self.stale = False
         self.problem = ""
         self.speeds: deque[float] = deque(maxlen=HISTORY_LENGTH)
         self.node_speeds: dict[str, deque[float]] = {}
         self.task_speeds: dict[str, float] = {}
-        self.beat = 0
+        self.redraws = 0
 
     def take(self, frame: Frame | Disconnected) -> None:
         """Apply an event."""
@@ -86,16 +94,16 @@ class DashboardState:
         return before + SMOOTHING * (task.download_speed - before)
 
 
-async def load_dashboard(client: "NodeClient") -> DashboardState:
+async def load_dashboard(client: NodeClient) -> DashboardState:
     """Request the initial state."""
     status, nodes = await client.status(), await client.nodes()
-    return DashboardState(status, nodes, await client.history(limit=LATEST))
+    return DashboardState(status, nodes, await client.history(limit=MAX_EVENTS))
 
 
 async def keep_updated(state: DashboardState, url: str, changed: asyncio.Event) -> None:
     """Apply events to the state, forever."""
     async with EventStream(
-        node_urls(url, list(state.nodes.values())), topics=("summary", "nodes", "history"), top=TOP
+        node_urls(url, list(state.nodes.values())), topics=("summary", "nodes", "history"), top=MAX_DOWNLOADS
     ) as stream:
         async for frame in stream:
             state.take(frame)
@@ -103,31 +111,31 @@ async def keep_updated(state: DashboardState, url: str, changed: asyncio.Event) 
 
 
 _COLUMNS = [
-    Column("NODE", least=18),
-    Column("SLOTS", keep=9),
-    Column("DOWN", right=True, keep=8),
-    Column("", keep=5),
-    Column("UP", right=True, keep=3),
-    Column("DISK FREE", right=True, keep=4),
-    Column("CPU", right=True, keep=2),
-    Column("", keep=1),
+    Column("NODE", min_width=18),
+    Column("SLOTS", priority=9),
+    Column("DOWN", right=True, priority=8),
+    Column("", priority=5),
+    Column("UP", right=True, priority=3),
+    Column("DISK FREE", right=True, priority=4),
+    Column("CPU", right=True, priority=2),
+    Column("", priority=1),
 ]
 
-SPARK_NODE = 16
+NODE_SPARKLINE_WIDTH = 16
 MIN_EVENTS = 3
 """Rows for events, if there is space."""
 
 
 def draw(state: DashboardState, width: int, height: int) -> list[Text]:
     """Return at most `height` lines of at most `width` cells. Events shrink first, then downloads, then nodes."""
-    top = [*head(state.status, width), _speeds(state, width)]
-    tasks = [*counts(state.status, width), *_problems(state, width)]
+    top = [*header_lines(state.status, width), _speeds(state, width)]
+    tasks = [*task_count_lines(state.status, width), *_problems(state, width)]
     foot = [_footer(state, width)]
     free = height - len(top) - len(tasks) - len(foot) - 3  # an empty line between the parts
     nodes = _nodes(state, width)
-    nodes = _cut(nodes, max(4, free // 2 if state.top else free - MIN_EVENTS), "node")
+    nodes = _truncate(nodes, max(4, free // 2 if state.top else free - MIN_EVENTS), "node")
     free -= len(nodes)
-    downloads = rows(state.top, state.task_speeds, width, state.beat) if state.top else []
+    downloads = progress_rows(state.top, state.task_speeds, width, state.redraws) if state.top else []
     downloads = downloads[: max(0, free - (MIN_EVENTS + 1 if free > 8 else 0))]
     free -= len(downloads)
     events = _events(state, width, free - 1)
@@ -146,7 +154,7 @@ def tree(nodes: Sequence[NodeResource]) -> list[tuple[str, NodeResource]]:
     others = sorted(
         (node for node in nodes if node.role != "leader"), key=lambda node: (node.role != "voter", node.name)
     )
-    found = [(f"{LEADER} ", node) for node in leaders]
+    branches = [(f"{LEADER} ", node) for node in leaders]
     for position, node in enumerate(others):
         if not leaders:
             branch = "  "
@@ -154,8 +162,8 @@ def tree(nodes: Sequence[NodeResource]) -> list[tuple[str, NodeResource]]:
             branch = "└─" if node.role == "voter" else "└╌"
         else:
             branch = "├─" if node.role == "voter" else "├╌"
-        found.append((branch, node))
-    return found
+        branches.append((branch, node))
+    return branches
 
 
 def _speeds(state: DashboardState, width: int) -> Text:
@@ -169,7 +177,7 @@ def _speeds(state: DashboardState, width: int) -> Text:
 def _nodes(state: DashboardState, width: int) -> list[Text]:
     lines: list[list[Cell | Text]] = []
     for branch, node in tree(list(state.nodes.values())):
-        icon = NODE.get(node.status, UNKNOWN)
+        icon = NODE_ICONS.get(node.status, UNKNOWN_ICON)
         online = node.status != "offline"
         name = Text.assemble(
             (branch, "yellow" if branch.startswith(LEADER) else "bright_black"), (icon.symbol, icon.style), " "
@@ -181,7 +189,7 @@ def _nodes(state: DashboardState, width: int) -> list[Text]:
                 name,
                 slots(node.used_slots, node.total_slots) if online else Text(plain(node.status), style=icon.style),
                 Cell(units.format_speed(node.download_speed), "cyan"),
-                sparkline(speeds, SPARK_NODE) if online else Text(" " * SPARK_NODE),
+                sparkline(speeds, NODE_SPARKLINE_WIDTH) if online else Text(" " * NODE_SPARKLINE_WIDTH),
                 Cell(units.format_speed(node.upload_speed), "cyan"),
                 Cell(units.format_size(node.disk_free) if online and node.disk_total else ""),
                 Cell(units.format_percent(node.cpu_usage) if online else ""),
@@ -191,26 +199,29 @@ def _nodes(state: DashboardState, width: int) -> list[Text]:
     return table(_COLUMNS, lines, width)
 
 
-def _cut(lines: list[Text], most: int, noun: str) -> list[Text]:
-    if len(lines) <= most:
+def _truncate(lines: list[Text], max_lines: int, noun: str) -> list[Text]:
+    if len(lines) <= max_lines:
         return lines
-    return [*lines[: most - 1], Text(f"   … and {units.plural(len(lines) - most + 1, noun)} more", style="dim")]
+    return [
+        *lines[: max_lines - 1],
+        Text(f"   … and {units.plural(len(lines) - max_lines + 1, noun)} more", style="dim"),
+    ]
 
 
 def _problems(state: DashboardState, width: int) -> list[Text]:
     nodes = list(state.nodes.values())
-    return [*drains(nodes, width), *cluster_problems(state.status, nodes, width)]
+    return [*drain_lines(nodes, width), *cluster_problem_lines(state.status, nodes, width)]
 
 
-def _events(state: DashboardState, width: int, most: int) -> list[Text]:
-    if most < 1 or not state.latest:
+def _events(state: DashboardState, width: int, max_lines: int) -> list[Text]:
+    if max_lines < 1 or not state.latest:
         return []
-    return [event_line(entry, width, short=True) for entry in list(state.latest)[-most:]]
+    return [event_line(entry, width, short=True) for entry in list(state.latest)[-max_lines:]]
 
 
 def _footer(state: DashboardState, width: int) -> Text:
     if state.problem:
-        waiting = f"↻ reconnecting{'.' * (state.beat % 4):<3}  "
+        waiting = f"↻ reconnecting{'.' * (state.redraws % 4):<3}  "
         return Text(waiting, style="bold yellow").append(elide(state.problem, width - len(waiting)), style="yellow")
     if state.stale:
         sentence = f"{plain(state.status.node.name)} is out of contact with the leader. Data may be outdated."
@@ -231,7 +242,7 @@ async def watch_cluster(output: Output, client: NodeClient) -> None:
                 group.create_task(_tick(state, changed))
 
         def redraw(width: int, height: int) -> list[Text]:
-            state.beat += 1
+            state.redraws += 1
             return draw(state, width, height)
 
         await show(output, redraw, feed)
@@ -255,7 +266,7 @@ async def _print_records(output: Output, state: DashboardState) -> None:
     last: object = None
     while True:
         document = status_document(state.status, list(state.nodes.values()))
-        line = headline(state.status)
+        line = status_line(state.status)
         current: object = line.plain if output.for_people else document
         if current != last:
             last = current

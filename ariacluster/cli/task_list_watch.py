@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import typer
 from rich.text import Text
 
-from ariacluster.cli.cluster_view import counts
+from ariacluster.cli.cluster_view import task_count_lines
 from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import print_result
@@ -24,7 +24,7 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import StatusResource, TaskResource
 from ariacluster.units import format_count, plural
 
-REQUEST_TIMEOUT = 3.0
+REQUEST_TIMEOUT_S = 3.0
 """Seconds after which the list says that the node doesn't answer."""
 
 FINISHED = [state.value for state in FINAL]
@@ -49,15 +49,15 @@ class TaskListState:
             tasks, total = await self._page(self.matching.state, self._sort, limit)
         else:
             tasks, total = await self._page(UNFINISHED_STATES, "", limit)
-            over, ended = await self._page(FINISHED, "-updated", max(1, limit - len(tasks)))
-            tasks, total = [*tasks, *over][:limit], total + ended
+            finished, finished_total = await self._page(FINISHED, "-updated", max(1, limit - len(tasks)))
+            tasks, total = [*tasks, *finished][:limit], total + finished_total
         self.tasks, self.total, self.problem = tasks, total, ""
         self.status = await self._client.status()
 
     async def _page(self, states: Sequence[str], sort: str, limit: int) -> tuple[list[TaskResource], int]:
-        wanted = self.matching
+        matching = self.matching
         page = await self._client.page(
-            states=states, node=wanted.node or "", tags=wanted.tag, q=wanted.q, sort=sort, limit=limit
+            states=states, node=matching.node or "", tags=matching.tag, q=matching.q, sort=sort, limit=limit
         )
         return page.tasks[:limit], page.total
 
@@ -69,7 +69,7 @@ async def watch_list(output: Output, client: NodeClient, matching: TaskFilter, s
     listing = TaskListState(client, matching, sort)
     rows = output.console.size.height if output.live else routes.MAX_LIMIT
     await listing.refresh(rows)  # fails at once if the node is unreachable
-    client.deadline = REQUEST_TIMEOUT
+    client.deadline = REQUEST_TIMEOUT_S
     if not output.live:
         await _print_records(output, listing)
         return
@@ -90,15 +90,17 @@ async def watch_list(output: Output, client: NodeClient, matching: TaskFilter, s
 
 def draw(listing: TaskListState, width: int, height: int, now: datetime) -> list[Text]:
     """Return at most `height` lines of at most `width` cells."""
-    which = describe_filter(listing.matching)
-    title = Text(plural(listing.total, "task"), style="bold").append(f"  {which}" if which else "", style="default")
+    description = describe_filter(listing.matching)
+    title = Text(plural(listing.total, "task"), style="bold").append(
+        f"  {description}" if description else "", style="default"
+    )
     max_rows = max(1, height - 5)
     lines = [title, Text()]
     if listing.tasks:
         lines += task_table(listing.tasks[:max_rows], width, now, whole_ids=False)
     if listing.total > max_rows:
         title.append(f"  showing the first {format_count(min(max_rows, len(listing.tasks)))}", style="dim")
-    totals = counts(listing.status, width) if listing.status else []
+    totals = task_count_lines(listing.status, width) if listing.status else []
     footer = (
         Text(elide(f"↻ reconnecting…  {listing.problem}", width), style="yellow")
         if listing.problem

@@ -6,7 +6,7 @@ from datetime import datetime
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.render import Cell, Column, bar, indent_wrapped, pairs, table, task_state
+from ariacluster.cli.render import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.cli.safe_text import plain
 from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.resources import LiveResource, TaskResource
@@ -46,9 +46,9 @@ def piece_map(pieces: str, count: int, width: int) -> list[str]:
 def _pieces(live: LiveResource, width: int) -> list[Text]:
     if not live.piece_count or not live.pieces or set(live.pieces) - set("0123456789abcdefABCDEF"):
         return []
-    whole = bin(int(live.pieces, 16)).count("1")
+    complete = bin(int(live.pieces, 16)).count("1")
     head = Text("Pieces", style="bold")
-    head.append(f"  {units.format_count(whole)} of {units.format_count(live.piece_count)}", style="default")
+    head.append(f"  {units.format_count(complete)} of {units.format_count(live.piece_count)}", style="default")
     head.append(f", {units.format_size(live.piece_length)} each", style="dim")
     rows = piece_map(live.pieces, live.piece_count, min(width - 4, 100))
     return [Text(), head, *(_shaded(f"  {row}") for row in rows)]
@@ -97,12 +97,12 @@ def _servers(live: LiveResource, width: int) -> list[Text]:
         head.append(
             f"  {units.format_size(live.uploaded)} uploaded, now {units.format_size(live.upload_speed)}/s", style="dim"
         )
-    lines = table([Column(right=True), Column(least=20)], rows[:MAX_SERVERS], width, titles=False)
+    lines = table([Column(right=True), Column(min_width=20)], rows[:MAX_SERVERS], width, titles=False)
     return [Text(), head, *lines, *_more(len(rows) - MAX_SERVERS, "source")]
 
 
 def _table(rows: Sequence[Sequence[Cell | Text]], width: int) -> list[Text]:
-    columns = [Column(right=True), Column(keep=1), Column(right=True), Column(least=20)]
+    columns = [Column(right=True), Column(priority=1), Column(right=True), Column(min_width=20)]
     return table(columns, rows, width, titles=False)
 
 
@@ -118,27 +118,27 @@ BAR_WIDTH = 10
 _COLUMNS = [
     Column("ID"),
     Column("STATE"),
-    Column("NAME", least=20),
-    Column("", keep=3),
-    Column("DONE", right=True, keep=7),
-    Column("SIZE", right=True, keep=5),
-    Column("SPEED", right=True, keep=4),
-    Column("NODE", least=7, keep=8),
-    Column("CHANGED", right=True, keep=2),
-    Column("REASON", least=30, keep=1),
+    Column("NAME", min_width=20),
+    Column("", priority=3),
+    Column("DONE", right=True, priority=7),
+    Column("SIZE", right=True, priority=5),
+    Column("SPEED", right=True, priority=4),
+    Column("NODE", min_width=7, priority=8),
+    Column("CHANGED", right=True, priority=2),
+    Column("REASON", min_width=30, priority=1),
 ]
 
-_REASON_COLUMNS = [*_COLUMNS[:-1], Column("REASON", least=30, keep=6)]
+_REASON_COLUMNS = [*_COLUMNS[:-1], Column("REASON", min_width=30, priority=6)]
 """For lists with failed or waiting tasks: the reason matters more than the progress bar."""
 
 
 def short_ids(ids: Iterable[str]) -> dict[str, str]:
     """Return the shortest prefixes (at least `SHORT_ID` digits) that tell these ids apart."""
-    whole = list(ids)
+    full_ids = list(ids)
     length = SHORT_ID
-    while length < 16 and len({task_id[:length] for task_id in whole}) < len(set(whole)):
+    while length < 16 and len({task_id[:length] for task_id in full_ids}) < len(set(full_ids)):
         length += 1
-    return {task_id: task_id[:length] for task_id in whole}
+    return {task_id: task_id[:length] for task_id in full_ids}
 
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
@@ -160,11 +160,11 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
         Cell(units.format_speed(task.download_speed), "cyan"),
         Cell(task.worker_name or ""),
         Cell(units.format_age(task.updated_at, now), "dim"),
-        Cell(why(task), "red" if task.status == "failed" else "dim"),
+        Cell(reason_text(task), "red" if task.status == "failed" else "dim"),
     ]
 
 
-def why(task: TaskResource) -> str:
+def reason_text(task: TaskResource) -> str:
     """Return why a task failed, waits, or runs on its node; empty if its files are in place."""
     if task.status == "failed":
         error = task.error_message or task.reason
@@ -208,9 +208,9 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("deliver to", task.deliver_to),
         ("copies", str(task.copies or "")),
         ("copy of", task.source),
-        ("needs tags", pairs(task.tags)),
-        ("prefers tags", pairs(task.prefer_tags)),
-        ("options", pairs(task.options)),
+        ("needs tags", format_pairs(task.tags)),
+        ("prefers tags", format_pairs(task.prefer_tags)),
+        ("options", format_pairs(task.options)),
         ("start after", _format_start(task.not_before, now) if task.not_before else None),
         ("source", f"a {task.document} file" if task.document else None),
         ("info hash", task.info_hash),

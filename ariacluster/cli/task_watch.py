@@ -29,7 +29,7 @@ MAX_MISSES = 4
 """Responses without a task before it counts as removed: a node that was just restarted may lag behind."""
 
 FINAL_STATES = frozenset(state.value for state in FINAL)
-RUNNING = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
+ACTIVE_STATES = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
 
 
 class View(Protocol):
@@ -60,12 +60,12 @@ class Watch:
     def __init__(self, client: NodeClient, tasks: Iterable[TaskResource] = (), *, everything: bool = False) -> None:
         self._client = client
         self._everything = everything
-        self._known: dict[str, tuple[object, ...]] = {}
-        self._missed: dict[str, int] = {}
-        self._first = list(tasks)
+        self._reported: dict[str, tuple[object, ...]] = {}
+        self._misses: dict[str, int] = {}
+        self._unreported = list(tasks)
         self._urls: deque[str] = deque()
         """Nodes of the cluster, the current one first."""
-        self.tasks: dict[str, TaskResource] = {task.id: task for task in self._first}
+        self.tasks: dict[str, TaskResource] = {task.id: task for task in self._unreported}
         """Latest known values, in the order they were first seen."""
         self.gone: set[str] = set()
 
@@ -84,13 +84,13 @@ class Watch:
         if not self._urls:
             with suppress(AriaClusterError):
                 self._urls.extend(node_urls(self._client.url, await self._client.nodes()))
-        if self._first:
-            seen, self._first = self._first, []
+        if self._unreported:
+            seen, self._unreported = self._unreported, []
             return self._changes(seen), []
         wanted = {task.id for task in self.unfinished}
         seen = []
         if self._everything:
-            seen = [task async for task in self._client.each_task(states=RUNNING)]
+            seen = [task async for task in self._client.each_task(states=ACTIVE_STATES)]
             wanted -= {task.id for task in seen}
         found = await self._client.tasks_by_id(wanted) if wanted else {}
         seen.extend(found.values())
@@ -103,13 +103,13 @@ class Watch:
                 del self.tasks[task_id]
                 seen.append(original)
                 continue
-            self._missed[task_id] = self._missed.get(task_id, 0) + 1
-            if self._missed[task_id] >= MAX_MISSES:
+            self._misses[task_id] = self._misses.get(task_id, 0) + 1
+            if self._misses[task_id] >= MAX_MISSES:
                 removed.append(self.tasks[task_id])
                 self.gone.add(task_id)
         for task in seen:
             self.tasks[task.id] = task
-            self._missed.pop(task.id, None)
+            self._misses.pop(task.id, None)
             self.gone.discard(task.id)
         return self._changes(seen), removed
 
@@ -132,8 +132,8 @@ class Watch:
         changed = []
         for task in seen:
             current = (task.status, task.worker_id, task.attempt)
-            if self._known.get(task.id) != current and not task.delivering:
-                self._known[task.id] = current
+            if self._reported.get(task.id) != current and not task.delivering:
+                self._reported[task.id] = current
                 changed.append(task)
         return changed
 

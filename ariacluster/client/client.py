@@ -44,7 +44,7 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 
-DEADLINE = 10.0
+DEADLINE_S = 10.0
 """Seconds for one call, including retries."""
 
 MAX_IDS = 100
@@ -77,7 +77,7 @@ class NodeClient:
         self,
         url: str,
         *,
-        deadline: float = DEADLINE,
+        deadline: float = DEADLINE_S,
         client: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
@@ -129,8 +129,7 @@ class NodeClient:
     async def remove_node(self, ref: str, *, force: bool = False) -> str:
         """Remove a node by id or name and return a message for the user. Raises `Conflict` if it is online, unless `force`."""
         query = {"force": "true"} if force else None
-        answer = await self._transport.call("DELETE", fill_path(routes.NODE, ref), query=query, safe=False)
-        return str(self._transport.decode(answer, dict[str, Any]).get("message", ""))
+        return await self._delete(fill_path(routes.NODE, ref), query=query, idempotent=False)
 
     async def drain(self, ref: str, *, finish_within: float = 0) -> NodeResource:
         """Give a node no new tasks, and move those that it doesn't finish within this many seconds."""
@@ -156,7 +155,7 @@ class NodeClient:
 
     async def test_notifications(self) -> None:
         """Send a message to all targets of the setting `notify`. Raises `Conflict` if one doesn't get it."""
-        await self._transport.call("POST", routes.NOTIFICATIONS_TEST, safe=False)
+        await self._transport.call("POST", routes.NOTIFICATIONS_TEST, idempotent=False)
 
     async def statistics(self) -> StatisticsResource:
         return await self._transport.read(routes.STATISTICS, StatisticsResource)
@@ -164,7 +163,7 @@ class NodeClient:
     async def transfer(self, node: str = "") -> ClusterResource:
         """Make another voter the leader, by name or id; any if empty. Raises `Conflict` or `Unavailable`."""
         return await self._transport.send(
-            "POST", routes.CLUSTER_TRANSFER, TransferRequest(node=node), ClusterResource, safe=False
+            "POST", routes.CLUSTER_TRANSFER, TransferRequest(node=node), ClusterResource, idempotent=False
         )
 
     async def history(
@@ -186,7 +185,7 @@ class NodeClient:
 
     async def merge(self, into: str = "") -> ClusterResource:
         """Merge the cluster into another one with the same name, given by the start of its id. Returns after the merge."""
-        return await self._post(routes.CLUSTER_MERGE, MergeRequest(into=into))
+        return await self._change_cluster(routes.CLUSTER_MERGE, MergeRequest(into=into))
 
     async def recovery(self) -> RecoveryResource:
         """Return the consequences of `recover`, and the code that confirms it."""
@@ -194,10 +193,10 @@ class NodeClient:
 
     async def recover(self, confirm: str) -> ClusterResource:
         """Start a new cluster from the data of this node; `confirm` comes from `recovery`."""
-        return await self._post(routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm))
+        return await self._change_cluster(routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm))
 
-    async def _post(self, path: str, body: MergeRequest | RecoverRequest) -> ClusterResource:
-        return await self._transport.send("POST", path, body, ClusterResource, safe=False)
+    async def _change_cluster(self, path: str, body: MergeRequest | RecoverRequest) -> ClusterResource:
+        return await self._transport.send("POST", path, body, ClusterResource, idempotent=False)
 
     # -- tasks
 
@@ -239,7 +238,7 @@ class NodeClient:
         """Run one of `routes.TASK_BULK_ACTIONS` on all matching tasks. `dry_run`: only count them. `node`: for `move`;
         `changes`: for `edit`."""
         body = BulkRequest(action=action, matching=matching, dry_run=dry_run, node=node, changes=changes)
-        return await self._transport.send("POST", routes.TASKS_BULK, body, BulkResult, safe=False)
+        return await self._transport.send("POST", routes.TASKS_BULK, body, BulkResult, idempotent=False)
 
     async def task_details(self, ref: str) -> LiveResource:
         """Return pieces, files and servers of a running download."""
@@ -272,10 +271,10 @@ class NodeClient:
             sort=sort,
         )
         query |= {name: str(value) for name, value in {**(files or {}), "offset": offset}.items() if value}
-        answer = await self._transport.call("GET", more or routes.TASKS, query=None if more else query)
-        tasks = self._transport.decode(answer, list[TaskResource])
-        total = int(answer.total) if answer.total.isdecimal() else len(tasks)
-        return TaskPage(tasks, total, self._transport.next_page(answer))
+        response = await self._transport.call("GET", more or routes.TASKS, query=None if more else query)
+        tasks = self._transport.decode(response, list[TaskResource])
+        total = int(response.total) if response.total.isdecimal() else len(tasks)
+        return TaskPage(tasks, total, self._transport.next_page(response))
 
     async def each_task(self, *, states: Iterable[str] = ()) -> AsyncIterator[TaskResource]:
         """Yield all tasks in these states, requested page by page."""
@@ -339,7 +338,7 @@ class NodeClient:
     async def copy(self, ref: str, node: str) -> TaskResource:
         """Copy the files of a completed task to another node, by name or id. Return the new task that does it."""
         return await self._transport.send(
-            "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, safe=False
+            "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )
 
     async def share(self, ref: str, body: ShareRequest) -> ShareResource:
@@ -348,8 +347,7 @@ class NodeClient:
 
     async def revoke_links(self, ref: str) -> str:
         """Revoke all links to files of a task; return a message for the user."""
-        answer = await self._transport.call("DELETE", fill_path(routes.TASK_SHARE, ref))
-        return str(self._transport.decode(answer, dict[str, Any]).get("message", ""))
+        return await self._delete(fill_path(routes.TASK_SHARE, ref))
 
     async def pause(self, ref: str) -> TaskResource:
         return await self.run_action(ref, "pause")
@@ -367,26 +365,32 @@ class NodeClient:
         """Move a task and its files, also partial ones, to another node, by name or id. Raises `Conflict` if that can't run
         it. For a completed task, return the new task that copies the files."""
         return await self._transport.send(
-            "POST", fill_path(routes.TASK_MOVE, ref), MoveRequest(node=node), TaskResource, safe=False
+            "POST", fill_path(routes.TASK_MOVE, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )
 
     async def relink(self, ref: str, urls: Iterable[str], *, headers: Iterable[str] | None = None) -> TaskResource:
         """Replace the links of a task by others to the same file; the partial file is kept, and the headers by default."""
         body = RelinkRequest(urls=list(urls), headers=None if headers is None else list(headers))
-        return await self._transport.send("POST", fill_path(routes.TASK_RELINK, ref), body, TaskResource, safe=False)
+        return await self._transport.send(
+            "POST", fill_path(routes.TASK_RELINK, ref), body, TaskResource, idempotent=False
+        )
 
     async def run_action(self, ref: str, action: str) -> TaskResource:
         """Run one of `routes.TASK_ACTIONS`. Raises `InvalidTransition` if the state of the task doesn't allow it."""
         path = routes.TASK_ACTION.replace("{action}", action)
         return self._transport.decode(
-            await self._transport.call("POST", fill_path(path, ref), safe=False), TaskResource
+            await self._transport.call("POST", fill_path(path, ref), idempotent=False), TaskResource
         )
 
     async def remove(self, ref: str, *, data: bool = False) -> str:
         """Stop and remove a task, with `data` also its files; return a message for the user."""
         query = {"data": "true"} if data else None
-        answer = await self._transport.call("DELETE", fill_path(routes.TASK, ref), query=query, safe=False)
-        return str(self._transport.decode(answer, dict[str, Any]).get("message", ""))
+        return await self._delete(fill_path(routes.TASK, ref), query=query, idempotent=False)
+
+    async def _delete(self, path: str, *, query: dict[str, str] | None = None, idempotent: bool = True) -> str:
+        """Return the node's message for the user."""
+        response = await self._transport.call("DELETE", path, query=query, idempotent=idempotent)
+        return str(self._transport.decode(response, dict[str, Any]).get("message", ""))
 
 
 def fill_path(path: str, ref: str) -> str:

@@ -19,13 +19,13 @@ from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watc
 RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.5, 5.0
 """Seconds between attempts to connect; doubles after each round through all nodes, minus up to 50 % jitter."""
 
-CONNECT_TIMEOUT = 5.0
+CONNECT_TIMEOUT_S = 5.0
 """Seconds to connect: the node may have to catch up with the requested `since` first."""
 
-HEARTBEAT = 6.0
+HEARTBEAT_S = 6.0
 """Seconds of silence before a ping; without an answer for half as long the connection counts as lost."""
 
-MAX_FRAME = 64 * 1024 * 1024
+MAX_FRAME_BYTES = 64 * 1024 * 1024
 """Maximum bytes per frame; 1,000 watched tasks with long histories need far less."""
 
 
@@ -89,7 +89,7 @@ class EventStream:
                     await self._connect()
                 if (frame := await self._receive()) is not None:
                     return frame
-            except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as problem:
+            except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
                 await self._close_connection()
                 self._url_index += 1
                 # Only a lasting connection resets the delay: a node may accept and close at once.
@@ -98,7 +98,7 @@ class EventStream:
                 self._connected_at = float("inf")
                 if not self._is_disconnected:
                     self._is_disconnected = True
-                    return Disconnected(_reason(problem))
+                    return Disconnected(_reason(error))
 
     async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None:
         """Replace the watched tasks, and with `top` the number of fastest downloads to report."""
@@ -119,11 +119,11 @@ class EventStream:
             query["top"] = str(self._top)
         if self.since is not None:
             query["since"] = str(self.since)
-        async with asyncio.timeout(CONNECT_TIMEOUT):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             socket = await self._session.ws_connect(
                 URL(f"{self.url}{routes.EVENTS}?{urlencode(query)}", encoded=True),
-                heartbeat=HEARTBEAT,
-                max_msg_size=MAX_FRAME,
+                heartbeat=HEARTBEAT_S,
+                max_msg_size=MAX_FRAME_BYTES,
                 timeout=aiohttp.ClientWSTimeout(ws_close=0.5),
             )
         self._socket = socket
@@ -170,13 +170,13 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
-def _reason(problem: Exception) -> str:
+def _reason(error: Exception) -> str:
     """Return the cause as a message."""
-    match problem:
-        case ConnectionError() if problem.args and isinstance(problem.args[0], str):
-            return problem.args[0]
+    match error:
+        case ConnectionError() if error.args and isinstance(error.args[0], str):
+            return error.args[0]
         case aiohttp.WSServerHandshakeError():
-            return message("client.no_events", status=problem.status)
+            return message("client.no_events", status=error.status)
         case TimeoutError():
             return "client.no_response"
         case aiohttp.InvalidURL():

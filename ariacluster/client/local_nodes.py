@@ -35,7 +35,7 @@ def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
     file = _own_folder() / f"{node.pid}.json"
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-        file.with_suffix(".token").unlink(missing_ok=True)  # a file that exists would keep its owner and mode
+        file.with_suffix(".token").unlink(missing_ok=True)  # an existing file might be readable by others
         with open(os.open(file.with_suffix(".token"), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as private:
             private.write(owner_token)
         temporary = file.with_suffix(".tmp")
@@ -106,7 +106,7 @@ def _own_folder() -> Path:
         return Path(folder.partition(":")[0])
     if folder := environ.get("XDG_RUNTIME_DIR"):
         return Path(folder, "ariacluster")
-    return Path(environ.get("TMPDIR", "/tmp"), f"ariacluster-{os.getuid()}")  # the owner is checked
+    return Path(environ.get("TMPDIR", "/tmp"), f"ariacluster-{os.getuid()}")  # `_running` checks who owns it
 
 
 def _read(file: Path) -> RunningNode | None:

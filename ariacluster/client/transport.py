@@ -94,10 +94,10 @@ STREAM_TIMEOUT_S = 90.0
 
 
 class Response(NamedTuple):
-    """A response. `kind`: its media type; `total` and `links`: the headers `X-Total-Count` and `Link`."""
+    """A complete response. `total` and `links`: the headers `X-Total-Count` and `Link`."""
 
     status: int
-    kind: str
+    media_type: str
     body: bytes
     total: str
     links: str
@@ -128,7 +128,7 @@ class Transport:
         self.url = url
         self.deadline = deadline
         self.is_stale = False
-        self._client = client
+        self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
         self._tls: ssl.SSLContext | None = None
@@ -148,21 +148,23 @@ class Transport:
     ) -> None:
         pass
 
-    async def read(self, path: str, kind: type[T]) -> T:
-        return self.decode(await self.call("GET", path), kind)
+    async def read(self, path: str, model: type[T]) -> T:
+        return self.decode(await self.call("GET", path), model)
 
     async def send(
         self,
         method: str,
         path: str,
         body: msgspec.Struct,
-        kind: type[T],
+        model: type[T],
         *,
         headers: dict[str, str] | None = None,
-        safe: bool = True,
+        idempotent: bool = True,
     ) -> T:
         all_headers = {"Content-Type": "application/json", **(headers or {})}
-        return self.decode(await self.call(method, path, body=_encode_body(body), headers=all_headers, safe=safe), kind)
+        return self.decode(
+            await self.call(method, path, body=_encode_body(body), headers=all_headers, idempotent=idempotent), model
+        )
 
     async def call(
         self,
@@ -172,33 +174,33 @@ class Transport:
         query: dict[str, str] | None = None,
         body: bytes | None = None,
         headers: dict[str, str] | None = None,
-        safe: bool = True,
+        idempotent: bool = True,
     ) -> Response:
-        """Send a request, with retries. `safe`: the request is idempotent."""
+        """Send a request, with retries. Unless it is `idempotent`, it is repeated only if it cannot have had an effect."""
         budget = RetryBudget(self.deadline)
         last_error: AriaClusterError | None = None
         while True:
             error: AriaClusterError
             try:
-                answer = await self._request(method, path, query, body, headers, budget.left)
+                response = await self._request(method, path, query, body, headers, budget.left)
             except ConnectFailed as problem:
                 error = self._not_reached(str(problem))
-                # An address that doesn't even refuse the connection is not worth a second attempt.
+                # A node that is starting refuses connections. After a timeout, probably no machine has this address.
                 is_starting = budget.attempts < FIRST_ATTEMPTS - 1 and str(problem) != TIMED_OUT
-                again = self._connected_once or is_starting
+                should_retry = self._connected_once or is_starting
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
                 error = self._not_reached(_reason(problem))
-                if safe and last_error is not None and isinstance(problem, TimeoutError):
+                if idempotent and last_error is not None and isinstance(problem, TimeoutError):
                     error = last_error  # more helpful than the timeout at the end
-                again = safe and (self._connected_once or budget.attempts < FIRST_ATTEMPTS - 1)
+                should_retry = idempotent and (self._connected_once or budget.attempts < FIRST_ATTEMPTS - 1)
             else:
                 self._connected_once = True
-                if answer.status < 400:
-                    return answer
-                error = last_error = self._error_from(answer)
+                if response.status < 400:
+                    return response
+                error = last_error = self._error_from(response)
                 temporary = isinstance(error, NoLeader | NotReady | Overloaded) and not isinstance(error, NoQuorum)
-                again = temporary or (safe and isinstance(error, UnknownOutcome))
-            delay = budget.next_delay() if again else None
+                should_retry = temporary or (idempotent and isinstance(error, UnknownOutcome))
+            delay = budget.next_delay() if should_retry else None
             if delay is None:
                 raise error
             await asyncio.sleep(delay)
@@ -209,20 +211,20 @@ class Transport:
         async with AsyncExitStack() as stack:
             try:
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
-                    answer = await stack.enter_async_context(self._open(method, path, headers, None))
-                    if answer.status >= 400 and answer.status != 416:
-                        raise self._error_from(await _read_all(answer))
+                    response = await stack.enter_async_context(self._open(method, path, headers, None))
+                    if response.status >= 400 and response.status != 416:
+                        raise self._error_from(await _read_all(response))
             except ConnectFailed as problem:
                 raise self._not_reached(str(problem)) from None
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
                 raise self._not_reached(_reason(problem)) from None
-            yield answer._replace(blocks=self._read_stream(answer))
+            yield response._replace(blocks=self._read_stream(response))
 
-    async def _read_stream(self, answer: Stream) -> AsyncIterator[bytes]:
+    async def _read_stream(self, response: Stream) -> AsyncIterator[bytes]:
         while True:
             try:
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
-                    block = await anext(answer.blocks, b"")
+                    block = await anext(response.blocks, b"")
             except (h11.RemoteProtocolError, TimeoutError, OSError) as problem:
                 raise self._not_reached(_reason(problem)) from None
             if not block:
@@ -239,9 +241,9 @@ class Transport:
         seconds: float,
     ) -> Response:
         target = f"{path}?{urlencode(query)}" if query else path
-        async with asyncio.timeout(max(seconds, 0.1)), self._open(method, target, headers or {}, body) as answer:
-            self.is_stale = answer.headers.get(routes.STALE.lower()) == "true"
-            return await _read_all(answer)
+        async with asyncio.timeout(max(seconds, 0.1)), self._open(method, target, headers or {}, body) as response:
+            self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
+            return await _read_all(response)
 
     @asynccontextmanager
     async def _open(
@@ -263,11 +265,11 @@ class Transport:
             writer.write(http.send(h11.EndOfMessage()) or b"")
             while not isinstance(head := await _next_event(http, reader), h11.Response):
                 pass
-            named: dict[str, str] = {}
+            response_headers: dict[str, str] = {}
             for name, value in head.headers:  # a repeated header is a list (RFC 9110, section 5.3)
                 key, text = name.decode("latin-1"), value.decode("latin-1")
-                named[key] = f"{named[key]}, {text}" if key in named else text
-            yield Stream(head.status_code, named, _read_body(http, reader))
+                response_headers[key] = f"{response_headers[key]}, {text}" if key in response_headers else text
+            yield Stream(head.status_code, response_headers, _read_body(http, reader))
 
     def _headers(self, headers: Mapping[str, str], body: bytes | None) -> list[tuple[str, str]]:
         account, _, host = self._parts.netloc.rpartition("@")
@@ -277,7 +279,7 @@ class Transport:
             "User-Agent": f"ariacluster/{__version__}",
             "Connection": "close",
             **({"Authorization": f"Basic {b64encode(unquote(account).encode()).decode()}"} if account else {}),
-            **({routes.CLIENT: self._client} if self._client else {}),
+            **({routes.CLIENT: self._client_name} if self._client_name else {}),
             **({} if body is None else {"Content-Length": str(len(body))}),
             **headers,
         }
@@ -302,25 +304,25 @@ class Transport:
         finally:
             writer.close()
 
-    def _error_from(self, answer: Response) -> AriaClusterError:
-        if answer.kind != problems.CONTENT_TYPE and answer.status < 500:
+    def _error_from(self, response: Response) -> AriaClusterError:
+        if response.media_type != problems.CONTENT_TYPE and response.status < 500:
             return self._not_a_node()
-        error = problems.error_of(answer.status, answer.body)
+        error = problems.error_of(response.status, response.body)
         if isinstance(error, MethodNotAllowed):
             return MethodNotAllowed("client.old_node", url=self.url)
         return error
 
-    def decode(self, answer: Response, kind: type[T]) -> T:
-        if answer.status >= 300:
+    def decode(self, response: Response, model: type[T]) -> T:
+        if response.status >= 300:
             raise self._not_a_node()
         try:
-            return msgspec.json.decode(answer.body, type=kind)
+            return msgspec.json.decode(response.body, type=model)
         except (msgspec.MsgspecError, UnicodeDecodeError):
             raise self._not_a_node() from None
 
-    def next_page(self, answer: Response) -> str | None:
+    def next_page(self, response: Response) -> str | None:
         """Return path and query of the next page. The host is ignored: a response must not redirect to another one."""
-        for target, rest in re.findall(r"<([^<>]*)>([^,<]*)", answer.links):
+        for target, rest in re.findall(r"<([^<>]*)>([^,<]*)", response.links):
             if re.search(r';\s*rel="?next"?', rest):
                 base = urlsplit(self.url).path
                 parts = urlsplit(urljoin(f"http://node{base}{routes.TASKS}", target))
@@ -328,8 +330,8 @@ class Transport:
                 return f"{path}?{parts.query}" if parts.query else path
         return None
 
-    def _not_reached(self, why: str) -> NotReached:
-        return NotReached("client.unreachable", url=self.url, reason=why)
+    def _not_reached(self, reason: str) -> NotReached:
+        return NotReached("client.unreachable", url=self.url, reason=reason)
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
@@ -372,15 +374,15 @@ async def _read_body(http: h11.Connection, reader: asyncio.StreamReader) -> Asyn
         yield bytes(event.data)
 
 
-async def _read_all(answer: Stream) -> Response:
-    headers = answer.headers
-    kind = headers.get("content-type", "").partition(";")[0].strip().lower()
+async def _read_all(response: Stream) -> Response:
+    headers = response.headers
+    media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
     body = bytearray()
-    async for block in answer.blocks:
+    async for block in response.blocks:
         body += block
         if len(body) > MAX_RESPONSE_BYTES:
             raise h11.RemoteProtocolError("response too large")
-    return Response(answer.status, kind, bytes(body), headers.get("x-total-count", ""), headers.get("link", ""))
+    return Response(response.status, media_type, bytes(body), headers.get("x-total-count", ""), headers.get("link", ""))
 
 
 TIMED_OUT = "client.timed_out"

@@ -231,12 +231,12 @@ async def submit(
     with report:
         for batch in batches(requests):
             try:
-                answer = await client.submit_all([item.task for item in batch])
+                response = await client.submit_all([item.task for item in batch])
             except AriaClusterError as error:
                 report.interrupted(error, count, batch)
                 return Added(tasks, exit_code(error))
-            ids = [item.id for item in answer.results if item.id is not None]
-            for item, result in zip(batch, answer.results, strict=True):
+            ids = [item.id for item in response.results if item.id is not None]
+            for item, result in zip(batch, response.results, strict=True):
                 if result.problem is not None:
                     refusal = error_from(result.problem)
                     if accept_duplicates and isinstance(refusal, Duplicate) and refusal.task:
@@ -260,11 +260,11 @@ def batches(requests: Sequence[TaskRequest]) -> Iterator[Sequence[TaskRequest]]:
     for position, item in enumerate(requests):
         # A .torrent or Metalink file gets a request of its own.
         is_link = item.task.torrent is None and item.task.metalink is None
-        more = len(msgspec.json.encode(item.task)) if is_link else MAX_BYTES
-        if position > start and (position - start >= MAX_TASKS or size + more > MAX_BYTES):
+        item_size = len(msgspec.json.encode(item.task)) if is_link else MAX_BYTES
+        if position > start and (position - start >= MAX_TASKS or size + item_size > MAX_BYTES):
             yield requests[start:position]
             start, size = position, 0
-        size += more
+        size += item_size
     if start < len(requests):
         yield requests[start:]
 
@@ -341,7 +341,7 @@ class _SubmitReport:
             self._output.problem(_with_hint(error), about={"url": item.source}, arguments=ARGUMENTS)
 
     def interrupted(self, error: AriaClusterError, added: int, batch: Sequence[TaskRequest]) -> None:
-        """Print an error that ends the submission. The node may have accepted `batch` if only its answer was lost."""
+        """Print an error that ends the submission. The node may have accepted `batch` if only its response was lost."""
         self._output.problem(error, about={"url": batch[0].source})
         self._output.note(
             f"At least {units.format_count(added)} of {units.format_count(self._total)} tasks were added. "
@@ -372,9 +372,9 @@ def _with_hint(error: AriaClusterError) -> AriaClusterError:
     if not isinstance(error, Duplicate):
         return error
     text = error.detail if error.task is None or error.task in error.detail else f"{error.detail} ({error.task})"
-    # The node names the field of the API.
-    text, named = re.subn(r"(?<![-\w])force\b", "--force", text)
-    return Duplicate(text if named else f"{text} Use --force to add it anyway.", field=error.field, task=error.task)
+    # The node's message may mention the API field `force`, which is the option `--force` here.
+    text, replaced = re.subn(r"(?<![-\w])force\b", "--force", text)
+    return Duplicate(text if replaced else f"{text} Use --force to add it anyway.", field=error.field, task=error.task)
 
 
 DOCUMENTS = {".torrent": "torrent", ".metalink": "metalink", ".meta4": "metalink"}

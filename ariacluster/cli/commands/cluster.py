@@ -54,14 +54,15 @@ async def merge(
     """Merge this cluster, with all its nodes and tasks, into another one with the same name. Running downloads continue."""
     async with invocation.client() as client:
         own = await client.cluster()
-        found = [other for other in own.others if other.id.startswith(into)]
-        if not found:
+        matches = [other for other in own.others if other.id.startswith(into)]
+        if not matches:
             raise NotFound("No such cluster on this network. `ariacluster cluster status` lists the others.")
-        if len(found) > 1:
-            raise InvalidInput(f"Several clusters match: {', '.join(other.id for other in found)}.", field="cluster")
-        target = f"cluster {found[0].id} ({', '.join(found[0].nodes)})"
+        if len(matches) > 1:
+            raise InvalidInput(f"Several clusters match: {', '.join(other.id for other in matches)}.", field="cluster")
+        [other] = matches
+        target = f"cluster {other.id} ({', '.join(other.nodes)})"
         _confirm_merge(invocation, own, target, yes)
-        _show(invocation, await client.merge(found[0].id))
+        _show(invocation, await client.merge(other.id))
 
 
 async def join(

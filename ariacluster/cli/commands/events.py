@@ -1,7 +1,7 @@
 """`events`: the history of the cluster, and new events as they happen."""
 
 from datetime import UTC, datetime, timedelta
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
@@ -21,6 +21,21 @@ DEFAULT_LIMIT = 50
 
 PAGE = 500
 """Events per request."""
+
+
+class EventFilter(NamedTuple):
+    """Empty fields match all events."""
+
+    task: str
+    node: str
+    kinds: list[str]
+
+    def matches(self, entry: HistoryEntry) -> bool:
+        return (
+            (not self.task or entry.task == self.task)
+            and (not self.node or self.node in (entry.node, entry.node_name))
+            and (not self.kinds or entry.kind in self.kinds)
+        )
 
 
 def add_to(app: typer.Typer) -> None:
@@ -79,44 +94,38 @@ async def events(
     after, begin = _parse_since(since)
     kinds = [part for text in kind or [] for part in text.split(",") if part]
     async with invocation.client() as client:
-        if task:
-            task = (await client.task(task)).id
+        wanted = EventFilter(task and (await client.task(task)).id, node, kinds)
         if limit is None and since is None:
             limit = DEFAULT_LIMIT
-        found = await _past_entries(client, task, node, kinds, after, begin, limit)
+        entries = await _past_entries(client, wanted, after, begin, limit)
         if output.format == "json":
-            output.document(found)
+            output.document(entries)
             return
-        _print_entries(output, found)
-        if not found and not follow:
+        _print_entries(output, entries)
+        if not entries and not follow:
             output.note("No matching events.")
         if follow:
-            newest = found[-1].seq if found else await _newest_number(client, after)
-            await _follow(output, client, newest, task, node, kinds)
+            newest = entries[-1].seq if entries else await _newest_number(client, after)
+            await _follow(output, client, newest, wanted)
 
 
 async def _past_entries(
-    client: NodeClient,
-    task: str,
-    node: str,
-    kinds: list[str],
-    after: int,
-    begin: datetime | None,
-    limit: int | None,
+    client: NodeClient, wanted: EventFilter, after: int, begin: datetime | None, limit: int | None
 ) -> list[HistoryEntry]:
     """Return the latest `limit` entries with a number above `after` and not before `begin`, oldest first."""
-    found: list[HistoryEntry] = []
+    entries: list[HistoryEntry] = []
     before: int | None = None
-    while limit is None or len(found) < limit:
-        page_size = PAGE if limit is None else min(PAGE, limit - len(found))
-        page = await client.history(task=task, node=node, kinds=kinds, limit=page_size, before=before)
+    while limit is None or len(entries) < limit:
+        page_size = PAGE if limit is None else min(PAGE, limit - len(entries))
+        page = await client.history(**wanted._asdict(), limit=page_size, before=before)
         matching = [entry for entry in page if entry.seq > after and (begin is None or entry.at >= begin)]
-        found.extend(matching)
-        # One old entry is not the end: a node that was cut off records its incidents late.
+        entries.extend(matching)
+        # A node that was cut off records its incidents late, so newer entries may follow an old one. Stop only when the
+        # whole page is too old.
         if len(page) < page_size or not matching or page[-1].seq <= after:
             break
         before = page[-1].seq
-    return found[::-1]
+    return entries[::-1]
 
 
 async def _newest_number(client: NodeClient, after: int) -> int:
@@ -125,7 +134,7 @@ async def _newest_number(client: NodeClient, after: int) -> int:
     return max([after, *(entry.seq for entry in latest)])
 
 
-async def _follow(output: Output, client: NodeClient, newest: int, task: str, node: str, kinds: list[str]) -> None:
+async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
     from ariacluster.client.events import Disconnected, EventStream
 
     disconnected = False
@@ -142,17 +151,8 @@ async def _follow(output: Output, client: NodeClient, newest: int, task: str, no
                     if not frame.resumed:
                         output.say("Some events during the interruption are lost; new ones follow.")
                     disconnected = False
-                case History(entry=entry):
-                    if _matches(entry, task, node, kinds):
-                        _print_entries(output, [entry])
-
-
-def _matches(entry: HistoryEntry, task: str, node: str, kinds: list[str]) -> bool:
-    return (
-        (not task or entry.task == task)
-        and (not node or node in (entry.node, entry.node_name))
-        and (not kinds or entry.kind in kinds)
-    )
+                case History(entry=entry) if wanted.matches(entry):
+                    _print_entries(output, [entry])
 
 
 def _print_entries(output: Output, entries: list[HistoryEntry]) -> None:

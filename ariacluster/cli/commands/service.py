@@ -27,7 +27,7 @@ DOWNLOADS = Path("/srv/aria-cluster")
 
 
 class Service(NamedTuple):
-    """`systemctl`: how to reach the systemd that runs it."""
+    """The service of the system or of a user: its unit file, the template for that, and the command that controls it."""
 
     unit: Path
     template: str

@@ -183,5 +183,5 @@ def _show(invocation: Invocation, settings: ClusterSettings) -> None:
             [Cell(name, "bold"), Cell(format_value(key, single)), Cell(setting.help, "dim")]
             for name, single in values.items()
         )
-    columns = [Column("SETTING", least=20), Column("VALUE"), Column("DESCRIPTION", least=20, keep=1)]
+    columns = [Column("SETTING", min_width=20), Column("VALUE"), Column("DESCRIPTION", min_width=20, priority=1)]
     invocation.output.lines(table(columns, rows, invocation.output.width))

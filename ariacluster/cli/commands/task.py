@@ -81,8 +81,10 @@ async def ls(
         output.document(tasks)
         return
     if not tasks:
-        which = describe_filter(matching)
-        output.note(f"No matching tasks ({which})." if which else "No tasks yet. Add one: ariacluster add URL")
+        description = describe_filter(matching)
+        output.note(
+            f"No matching tasks ({description})." if description else "No tasks yet. Add one: ariacluster add URL"
+        )
         return
     whole_ids = not output.console.is_terminal
     output.lines(task_table(tasks, output.width, datetime.now(UTC), whole_ids=whole_ids))

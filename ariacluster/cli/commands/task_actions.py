@@ -61,8 +61,8 @@ MAX_SHOWN = 10
 
 class Action(NamedTuple):
     name: str
-    """As in the API."""
-    done: str
+    """The name in the API."""
+    past_tense: str
     """For the result: `3 tasks paused`."""
     help: str
     examples: list[str]
@@ -353,7 +353,7 @@ def _deletion_question(tasks: int, size: int) -> str:
 
 async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFilter, yes: bool) -> int:
     output = invocation.output
-    which = describe_filter(matching)
+    description = describe_filter(matching)
     if not matching.state:
         # Select only tasks that allow the action: the others would be reported as errors.
         sources = TRANSITIONS[action.name].sources if action.name in TRANSITIONS else frozenset(TaskState)
@@ -363,11 +363,11 @@ async def _bulk_action(invocation: Invocation, action: Action, matching: TaskFil
             states=matching.state, node=matching.node or "", tags=matching.tag, q=matching.q, limit=1
         )
         if not page.total:
-            output.note(f"No matching tasks ({which})." if which else f"No tasks to {action.name}.")
+            output.note(f"No matching tasks ({description})." if description else f"No tasks to {action.name}.")
             result = BulkResult(done_count=0, refused_count=0, done=[], refused=[])
         else:
             question = f"{action.name.capitalize()} {plural(page.total, 'task')}"
-            question = f"{question} ({which})?" if which else f"{question}?"
+            question = f"{question} ({description})?" if description else f"{question}?"
             if action is DELETE:
                 preview = await client.bulk_action(action.name, matching, dry_run=True)
                 question = _deletion_question(preview.done_count, preview.freed_bytes)
@@ -381,7 +381,7 @@ def _print_bulk_result(invocation: Invocation, action: Action, result: BulkResul
     if not output.for_people:
         output.document(result)
     elif result.done_count or result.refused_count:
-        output.sentence(Text(f"{plural(result.done_count, 'task')} {action.done}."))
+        output.sentence(Text(f"{plural(result.done_count, 'task')} {action.past_tense}."))
         for item in result.refused[:MAX_SHOWN]:
             if item.problem is not None:
                 output.problem(error_from(item.problem), about={"id": item.id or ""})
@@ -399,7 +399,7 @@ async def _for_each(
     """Run an action on one task after another. An error doesn't stop the rest, unless no node or no leader is reachable."""
     output = invocation.output
     results: list[Any] = []
-    failed = 0
+    code = ExitCode.DONE
     if not refs:
         raise InvalidInput("No task ids given.", field="id")
     async with invocation.client() as client:
@@ -409,11 +409,11 @@ async def _for_each(
             except AriaClusterError as error:
                 output.problem(error, about={"id": ref}, arguments=arguments)
                 if error.code == "not_reached" or isinstance(error, NoLeader):
-                    failed = exit_code(error)
+                    code = exit_code(error)
                     if rest := len(refs) - position - 1:
                         output.note(f"Skipped the remaining {plural(rest, 'task')}.")
                     break
-                failed = failed or ExitCode.FAILED
+                code = ExitCode.FAILED
                 continue
             results.append(result)
             if output.format == "ndjson":
@@ -422,4 +422,4 @@ async def _for_each(
                 print_result(output, result)
     if output.format == "json":
         output.document(results)
-    return failed
+    return code

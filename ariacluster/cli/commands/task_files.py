@@ -11,10 +11,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
+from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.commands.task_actions import TaskArgument
 from ariacluster.cli.framework import Invocation, command
+from ariacluster.cli.output import Output
+from ariacluster.cli.safe_text import plain
+from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.protocol.requests import (
@@ -27,10 +31,6 @@ from ariacluster.protocol.resources import TaskFilesResource
 
 if TYPE_CHECKING:
     from rich.progress import Progress
-    from rich.text import Text
-
-    from ariacluster.cli.output import Output
-    from ariacluster.client.client import NodeClient
 
 MAX_OUTAGE_S = 60.0
 """Seconds without a new byte after which an interrupted download fails."""
@@ -80,12 +80,8 @@ async def get(
     if not invocation.output.for_people:
         invocation.output.document(saved)
         return
-    from rich.text import Text
-
-    from ariacluster.cli.safe_text import plain
-
-    for known in saved:
-        invocation.output.sentence(Text(plain(f"{known.path}  {units.format_size(known.length)}")))
+    for saved_file in saved:
+        invocation.output.sentence(Text(plain(f"{saved_file.path}  {units.format_size(saved_file.length)}")))
 
 
 async def share(
@@ -118,8 +114,6 @@ async def share(
     if not output.for_people:
         output.document(link)
         return
-    from rich.text import Text
-
     output.sentence(Text(link.url, no_wrap=True, overflow="ignore"))
     if output.live:
         output.lines(_qr_code(link.url))
@@ -133,10 +127,9 @@ def _parse_lifetime(text: str) -> int:
     return int(seconds)
 
 
-def _qr_code(url: str) -> "list[Text]":
+def _qr_code(url: str) -> list[Text]:
     """Return a QR code, two rows of it per line."""
     import segno
-    from rich.text import Text
 
     rows = [list(row) for row in segno.make(url, micro=False).matrix_iter(border=2)]
     if len(rows) % 2:
@@ -164,7 +157,7 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
     destination = Path(path).expanduser()
     if len(names) == 1 and path and not path.endswith(os.sep) and not destination.is_dir():
         return [destination]
-    # The folder may be on a disk for Windows. It may also be the home folder, where hidden files configure programs.
+    # Save no hidden files: in a home folder they would configure programs. Names must also be valid on a Windows disk.
     visible = (re.sub(r"^\.", "_", str(name) if len(names) > 1 else name.name) for name in names)
     targets = [destination / name for name in portable_paths(visible)]
     for folder in {target.parent for target in targets}:
@@ -173,12 +166,12 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
     return targets
 
 
-async def _save(client: "NodeClient", task_id: str, index: int, target: Path, show: Callable[[int, int], None]) -> int:
+async def _save(client: NodeClient, task_id: str, index: int, target: Path, show: Callable[[int, int], None]) -> int:
     """Save one file, and return its length. Continues a part that an interrupted run left."""
     info = await client.file_info(task_id, index)
     if _is_saved(target, info.length):
         return info.length
-    # The name has the ETag: a part of another version of the file is not continued.
+    # The name contains the ETag, so that a partial file of another version is never continued.
     part = target.with_name(f"{target.name[:50]}.{re.sub('[^0-9a-zA-Z-]', '', info.etag)[:40]}.part")
     progress_at = time.monotonic()
     try:
@@ -209,7 +202,7 @@ def _is_saved(target: Path, length: int) -> bool:
     raise Conflict(f"{target} exists already. Choose another name with -O, or move it away.")
 
 
-def _progress(output: "Output") -> "Progress":
+def _progress(output: Output) -> "Progress":
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
     return Progress(

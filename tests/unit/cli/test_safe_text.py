@@ -75,7 +75,7 @@ def test_json_safe_keeps_the_value(value: object) -> None:
 
 @given(st.lists(st.tuples(NASTY | ANY_TEXT, NASTY), max_size=4), st.integers(20, 100))
 def test_table_rows_fit_the_width(rows: list[tuple[str, str]], width: int) -> None:
-    columns = [Column("NAME", least=8), Column("N", right=True, least=4)]
+    columns = [Column("NAME", min_width=8), Column("N", right=True, min_width=4)]
     lines = table(columns, [[Cell(name), Cell(other)] for name, other in rows], width)
     assert len(lines) == len(rows) + 1
     for line in lines:
@@ -93,7 +93,7 @@ def test_console_ignores_markup(text: str) -> None:
 
 
 def test_narrow_table_drops_less_important_columns() -> None:
-    columns = [Column("NAME", least=6), Column("SIZE", right=True, keep=2), Column("AGE", keep=1)]
+    columns = [Column("NAME", min_width=6), Column("SIZE", right=True, priority=2), Column("AGE", priority=1)]
     rows = [[Cell("a-rather-long-name"), Cell("1 GB"), Cell("now")], [Cell("b"), Cell("12 GB"), Cell("now")]]
     assert [line.plain for line in table(columns, rows, 40)] == [
         "NAME                 SIZE  AGE",
