@@ -37,10 +37,10 @@ RECONNECT_TIMEOUT_S = 25.0
 """How long a laptop may be offline before its page has to reload."""
 
 CLOSE_TIMEOUT_S = 2.0
-"""For postponed work of the tabs when the program ends."""
+"""Time to send pending removals to the node when the program ends."""
 
 CONNECT_TIMEOUT_S = 20.0
-"""For a page to open its WebSocket, also on a slow connection; NiceGUI waits 60 seconds."""
+"""Time for a page to open its WebSocket, also on a slow connection; NiceGUI waits 60 seconds."""
 
 BUILD_TIMEOUT_S = 60.0
 """NiceGUI sends an error page after 3 seconds, and a busy machine can stall for longer."""
@@ -59,7 +59,7 @@ class WebApp:
         self.store = store
         self.publisher = Publisher(store)
         self.uploads = Uploads()
-        self._upload_bytes = Quota(*quotas.UPLOAD_BYTES)
+        self._upload_quota = Quota(*quotas.UPLOAD_BYTES)
         self.failed = False
         self._running: asyncio.Task[None] | None = None
 
@@ -91,7 +91,7 @@ class WebApp:
         self._running.add_done_callback(self._check_failure)
 
     def _check_failure(self, ended: asyncio.Task[None]) -> None:
-        """Pages without updates are worse than none: stop, so that the node starts the web app again."""
+        """Stop after an internal error, so that the node restarts the web app. Otherwise pages would show old data."""
         if not ended.cancelled() and (error := ended.exception()) is not None:
             log.error("the web app stops after an internal error", exc_info=error)
             self.failed = True
@@ -118,7 +118,7 @@ class WebApp:
 
         @app.get("/healthz")
         def healthz() -> Response:
-            # The page of a node that has failed asks the other nodes whether it can continue there.
+            # Allow other origins: when a node fails, its open pages call this on the other nodes to find a replacement.
             return PlainTextResponse("ok\n", headers={"Cross-Origin-Resource-Policy": "cross-origin"})
 
         @app.get("/ui/state")
@@ -141,7 +141,7 @@ class WebApp:
             is_chunked = "Transfer-Encoding" in request.headers
             size = MAX_DOCUMENT if is_chunked else min(int(request.headers.get("Content-Length", 0)), MAX_DOCUMENT)
             try:
-                with self._upload_bytes.holding(quotas.visitor.get(), quotas.REFUSAL, size):
+                with self._upload_quota.holding(quotas.visitor.get(), quotas.REFUSAL, size):
                     token, file = await self.uploads.add(await _read_body(request))
             except ClientDisconnect:
                 return Response(status_code=400)
@@ -224,7 +224,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)
-    app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # else our own requests show a bar without a label
+    app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
     app.add_middleware(SecurityMiddleware, policy=policy)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
     app.on_startup(webapp.start)

@@ -22,17 +22,17 @@ def add_routes(store: Store) -> None:
     @app.api_route(FILES_URL + "/{path:path}", methods=["GET", "HEAD"])
     async def get_file(request: Request, path: str, inline: bool = False) -> Response:
         """`path`: `ID/NUMBER`, or `ID.zip` for all files."""
-        found = re.fullmatch(r"([^/]*)(?:/([0-9]{1,8})|\.zip)", path)
+        found = re.fullmatch(r"(?P<task>[^/]*)(?:/(?P<number>[0-9]{1,8})|\.zip)", path)
         try:
             if found is None:
                 raise NotFound("request.path", path=f"{FILES_URL}/{path}")
-            task = full_task_id(found[1])
+            task = full_task_id(found["task"])
         except NotFound as error:
             return _error_response(error)
-        if found[2] is None:
+        if found["number"] is None:
             return FileResponse(store.client.open_archive(task, method=request.method), inline=False)
         headers = relayed_request_headers(request.headers)
-        file = store.client.open_file(task, int(found[2]), method=request.method, headers=headers)
+        file = store.client.open_file(task, int(found["number"]), method=request.method, headers=headers)
         return FileResponse(file, inline=inline)
 
 
@@ -58,7 +58,7 @@ class FileResponse(Response):
 
 
 def _error_response(error: AriaClusterError) -> Response:
-    """An internal error of the node is not one of the web app: the node is unavailable."""
+    """Return the error as text. A 500 of the node becomes 503, because the web app itself has not failed."""
     return PlainTextResponse(f"{translate(error.message)}\n", 503 if error.status == 500 else error.status)
 
 

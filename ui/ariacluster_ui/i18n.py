@@ -37,14 +37,15 @@ def choose_language(chosen: str, accepted: str) -> str:
     """Return the code of `chosen` if there is such a language, else the best match of an `Accept-Language` header."""
     if chosen in TEXTS:
         return chosen
-    ranges = [part.partition(";q=") for part in accepted.lower().split(",")]
-    for tag, _, _ in sorted(ranges, key=lambda part: -_quality(part[2])):
+    for language_range in sorted(accepted.lower().split(","), key=lambda part: -_quality(part)):
+        tag, _, _ = language_range.partition(";q=")
         if (code := tag.strip().partition("-")[0]) in TEXTS:
             return code
     return ENGLISH
 
 
-def _quality(text: str) -> float:
+def _quality(language_range: str) -> float:
+    _, _, text = language_range.partition(";q=")
     try:
         return float(text) if text else 1.0
     except ValueError:

@@ -90,14 +90,12 @@ class Layout:
         self.tab.visible = bool(event.args)
 
     async def _toggle_slow_mode(self, _: object) -> None:
-        """Switch it on or off. If the slow hours say the same now, they apply again."""
+        """Switch slow mode on or off. If the schedule gives the same result right now, follow the schedule again."""
         with self.showing_errors():
             settings = await self.store.client.settings()
             minute = week_minute(time.time_ns() // 1_000_000, settings.time_zone)
-            wanted, scheduled = (
-                not is_slow(settings, minute),
-                is_slow(replace(settings, slow_mode=SlowMode.AUTO), minute),
-            )
+            wanted = not is_slow(settings, minute)
+            scheduled = is_slow(replace(settings, slow_mode=SlowMode.AUTO), minute)
             mode = SlowMode.AUTO if wanted == scheduled else SlowMode.ON if wanted else SlowMode.OFF
             await self.store.client.update_settings(SettingsPatch(slow_mode=mode.value))
 

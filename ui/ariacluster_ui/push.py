@@ -60,9 +60,10 @@ class Publisher:
         self.sequence = 0
         """Number of the last push. A tab that sees a gap loads a snapshot."""
         self._sent: dict[str, dict[str, Any]] = {NODES: {}, NODE_STATS: {}}
-        self._last_entry = 0
-        self._last_background_entry = 0
-        self._snapshot: tuple[int, bytes] | None = None
+        self._last_event_seq = 0
+        self._last_background_event_seq = 0
+        self._snapshot: bytes | None = None
+        """Cached until the next push."""
 
     def add_tab(self, client: Client) -> Tab:
         """Push to this client until it is deleted."""
@@ -110,17 +111,17 @@ class Publisher:
     def _background_message(self) -> str:
         """Return the speed and what was completed since the last time, for the titles of tabs and for notifications."""
         history = self.store.history
-        done = [e for e in history if e.seq > self._last_background_entry and e.kind == Kind.TASK_COMPLETED]
-        self._last_background_entry = history[-1].seq if history else 0
+        done = [e for e in history if e.seq > self._last_background_event_seq and e.kind == Kind.TASK_COMPLETED]
+        self._last_background_event_seq = history[-1].seq if history else 0
         down = self.store.status.download_speed if self.store.connected and self.store.status else 0
         message = {"type": "background", "down": down, "completed": sum(entry.count for entry in done)}
         return to_javascript(message | {"name": done[-1].task_name if done else ""})
 
     def snapshot(self) -> bytes:
         """Return the whole state as JSON."""
-        if self._snapshot is None or self._snapshot[0] != self.sequence:
-            self._snapshot = (self.sequence, msgspec.json.encode(self._state()))
-        return self._snapshot[1]
+        if self._snapshot is None:
+            self._snapshot = msgspec.json.encode(self._state())
+        return self._snapshot
 
     def _messages(self) -> dict[str, str]:
         """Return a JSON message for every topic that has changes."""
@@ -131,8 +132,8 @@ class Publisher:
         stats = self._changes(NODE_STATS, self._node_stats()) or {"type": NODE_STATS, "set": {}, "removed": []}
         messages[NODE_STATS] = to_javascript(stats | {"speeds": self._node_speeds() if store.connected else {}})
         messages[FASTEST] = to_javascript({"type": FASTEST, "rows": [tasks.short_row(one) for one in store.fastest]})
-        if entries := [entry for entry in store.history if entry.seq > self._last_entry]:
-            self._last_entry = entries[-1].seq
+        if entries := [entry for entry in store.history if entry.seq > self._last_event_seq]:
+            self._last_event_seq = entries[-1].seq
             rows = [activity.event_row(entry) for entry in entries[-HISTORY_ROWS:]]
             messages[HISTORY] = to_javascript({"type": HISTORY, "rows": rows})
         return messages

@@ -45,28 +45,28 @@ class AccessPolicy:
         *,
         loopback: bool = False,
     ) -> None:
-        self._networks = Admission(allowed_networks, loopback=loopback)
-        self._hosts = host_check.KnownHosts(host_names, loopback=loopback)
+        self._admission = Admission(allowed_networks, loopback=loopback)
+        self._known_hosts = host_check.KnownHosts(host_names, loopback=loopback)
         self._loopback = loopback
 
     def address_rejection(self, address: str) -> str | None:
         """Return why a client is rejected, as a sentence for the user, or None. `address`: that of the connection."""
-        if not self._networks.refusal(address):
+        if not self._admission.refusal(address):
             return None
-        if self._networks.should_log():
+        if self._admission.should_log():
             log.warning("request from another network rejected", address=address)
         return t("security.unknown_network", address=address[:50].removeprefix("::ffff:"))
 
     def rejection(self, headers: Mapping[str, str]) -> str | None:
         """Return why a request is rejected, as a sentence for the user, or None."""
         host = headers.get("host", "")
-        if host not in self._hosts:
+        if host not in self._known_hosts:
             return t("security.unknown_host", host=host[:80])
         origin, forwarded = headers.get("origin"), headers.get("x-forwarded-host", "")
-        # A proxy passes on any name that leads to it, also one that the network has chosen.
-        if self._loopback and forwarded and forwarded not in self._hosts:
+        # A proxy on this machine forwards any host name, also an attacker's (DNS rebinding), so check the forwarded name, too.
+        if self._loopback and forwarded and forwarded not in self._known_hosts:
             return t("security.unknown_host", host=forwarded[:80])
-        # Browsers never let a page set X-Forwarded-Host without our consent (CORS): it comes from the user's own proxy.
+        # X-Forwarded-Host must come from the user's own proxy, because CORS keeps a foreign page from setting it.
         allowed = (host, forwarded)
         if origin and not any(host_check.same_origin(origin, place) for place in allowed if place):
             return t("security.foreign_origin")
@@ -94,7 +94,7 @@ class SecurityMiddleware:
             quotas.visitor.set(client[0])
         if rejection is not None:
             await _refuse(scope, receive, send, rejection, 403)
-        elif not _is_possible(scope):
+        elif not _nicegui_can_handle(scope):
             await _refuse(scope, receive, send, t("not_found.heading"), 404)
         else:
             try:
@@ -114,11 +114,11 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, reason: str, statu
 
 
 def _has_session(scope: Scope) -> bool:
-    """Return whether a request to Socket.IO belongs to a session. Any other opens one, which outlasts the connection."""
+    """Return whether a request to Socket.IO belongs to a session. If not, it opens a new one, which outlasts the connection."""
     return "sid" in parse_qs(scope.get("query_string", b"").decode("latin-1"))
 
 
-def _is_possible(scope: Scope) -> bool:
+def _nicegui_can_handle(scope: Scope) -> bool:
     """Return whether NiceGUI can handle the request. It fails for an invalid file name, a WebSocket to a file, and an
     incomplete request for a WebSocket."""
     if scope["type"] == "websocket":

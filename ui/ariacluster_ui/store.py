@@ -68,8 +68,8 @@ class Store:
     ) -> None:
         self.urls = list(urls)
         self.url = self.urls[0]
-        self._requests = Quota(*quotas.NODE_REQUESTS)
-        self._batches = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
+        self._request_quota = Quota(*quotas.NODE_REQUESTS)
+        self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
         self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
         self.connected = False
         self.error = ""
@@ -163,8 +163,8 @@ class Store:
     async def _count_request(self, path: str) -> AsyncIterator[None]:
         visitor = quotas.visitor.get()
         is_batch = path in (TASKS_BATCH, TASKS_BULK, TASKS_IMPORT)
-        with self._requests.holding(visitor, quotas.REFUSAL):
-            async with self._batches.slot_for(visitor) if is_batch else nullcontext():
+        with self._request_quota.holding(visitor, quotas.REFUSAL):
+            async with self._batch_limit.slot_for(visitor) if is_batch else nullcontext():
                 yield
 
     def _all_watched(self) -> frozenset[str]:
@@ -186,12 +186,13 @@ class Store:
             self.colors.setdefault(node.id, len(self.colors))
 
     def _update_tasks(self, frame: events.Tasks) -> None:
-        """A frame may have been on its way when a page stopped watching a task, and only have the changed fields."""
+        """Merge the changed fields into the watched tasks. A frame may still contain tasks that no page watches any more."""
         watched = self._all_watched()
         for row in frame.tasks:
             if row["id"] in watched:
                 merged = self._task_rows.get(row["id"], {}) | row
-                with suppress(msgspec.ValidationError):  # it is watched again, so all its fields follow
+                # The row is incomplete if a page has just started watching the task again. A later frame has all fields.
+                with suppress(msgspec.ValidationError):
                     self.tasks[row["id"]] = msgspec.convert(merged, TaskResource)
                     self._task_rows[row["id"]] = merged
         for task_id in frame.gone:

@@ -17,14 +17,14 @@ from ariacluster_ui.i18n import t
 
 MAX_AGE_S = 1800.0
 
-MAX_CHOICE = 2000
+MAX_SELECTABLE_FILES = 2000
 """Files that are listed in the dialog; longer lists are slow, and nobody ticks that many."""
 
-MAX_FILES = 2000
+MAX_UPLOADS = 2000
 """Limit for all visitors together. Small files take more memory than their bytes."""
 
 MAX_TOTAL_BYTES = 64 * 1024 * 1024
-"""Limit of all files together; the visitor with most bytes loses the oldest."""
+"""Limit for all files together. Above it, the oldest file of the visitor with the most bytes is dropped."""
 
 
 class Upload(NamedTuple):
@@ -45,13 +45,13 @@ class Uploads:
 
     def __init__(self) -> None:
         self._uploads: dict[str, Upload] = {}
-        self._threads = ConcurrencyLimit(1)
+        self._parser_limit = ConcurrencyLimit(1)
 
     async def add(self, data: bytes) -> tuple[str, Upload]:
         """Return the token and what the file contains. Raises `PayloadTooLarge` or `InvalidInput`."""
         if len(data) > MAX_DOCUMENT:
             raise too_large()
-        async with self._threads.slot_for(quotas.visitor.get()):
+        async with self._parser_limit.slot_for(quotas.visitor.get()):
             upload = await asyncio.to_thread(_parse, data)
         token = secrets.token_hex(16)
         upload = self._uploads[token] = upload._replace(visitor=quotas.visitor.get())
@@ -71,7 +71,7 @@ class Uploads:
     def _drop_old(self) -> None:
         now = time.monotonic()
         self._uploads = {token: upload for token, upload in self._uploads.items() if upload.expires >= now}
-        while len(self._uploads) > MAX_FILES:
+        while len(self._uploads) > MAX_UPLOADS:
             del self._uploads[oldest_of_greediest({token: upload.visitor for token, upload in self._uploads.items()})]
         used: Counter[str] = Counter()
         for upload in self._uploads.values():
@@ -95,8 +95,8 @@ def _parse(data: bytes) -> Upload:
     if data[:1] == b"d":
         torrent = read_torrent(data)
         files = [(i, one.path, one.length) for i, one in enumerate(torrent.files, 1) if not one.padding]
-        choice = tuple(files) if 1 < len(files) <= MAX_CHOICE else ()
-        return Upload("torrent", torrent.name, torrent.size, data, expires, choice)
+        selectable = tuple(files) if 1 < len(files) <= MAX_SELECTABLE_FILES else ()
+        return Upload("torrent", torrent.name, torrent.size, data, expires, selectable)
     if not data.lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n").startswith(b"<"):
         raise InvalidInput("upload.unknown_type", field="files")
     metalink = read_metalink(data)

@@ -62,11 +62,9 @@ class OneTask(NamedTuple):
             text = "text_done"
         elif action == "delete" and not any(place.online for place in places):
             text = "text_offline"
-        size, name = (
-            format_size(self.task.stored_bytes),
-            ", ".join(place.node.name for place in places) or self.task.worker_name,
-        )
-        return Confirmation(t(key), t(f"{key}.{text}", size=size, node=name), t(f"{key}.yes"), t("task.ask.no"))
+        size = format_size(self.task.stored_bytes)
+        nodes = ", ".join(place.node.name for place in places) or self.task.worker_name
+        return Confirmation(t(key), t(f"{key}.{text}", size=size, node=nodes), t(f"{key}.yes"), t("task.ask.no"))
 
 
 class ManyTasks(NamedTuple):

@@ -10,7 +10,7 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 
 DELAY_S = 7.0
-"""Before the node gets a removal."""
+"""Time until the node gets a removal."""
 
 UNDO_S = 6.0
 """How long Undo is shown. Shorter than the delay, so that it never comes too late."""
@@ -35,7 +35,7 @@ class Removal:
             self.undone.set_result(False)
 
 
-_of_all_tabs: set[Removal] = set()
+_removals_of_all_tabs: set[Removal] = set()
 
 
 class PendingRemovals:
@@ -47,7 +47,7 @@ class PendingRemovals:
         self._pending: set[Removal] = set()
         self._visitor = layout.client.ip or ""
         layout.tab.on_close = self.send_all
-        for removal in _of_all_tabs:
+        for removal in _removals_of_all_tabs:
             if removal.visitor == self._visitor and not removal.undone.done():
                 layout.client.on_connect(removal.postpone)
                 removal.postpone()
@@ -60,7 +60,7 @@ class PendingRemovals:
 
     def add(self, ids: Sequence[str]) -> None:
         removal = Removal(ids, self._visitor)
-        _of_all_tabs.add(removal)
+        _removals_of_all_tabs.add(removal)
         background_tasks.create(self._send(removal), name="remove downloads")
         self._show(removal)
 
@@ -94,5 +94,5 @@ class PendingRemovals:
                         await ManyTasks.with_ids(removal.ids).run(self._layout.store, "remove")
                     )
         finally:
-            _of_all_tabs.remove(removal)
+            _removals_of_all_tabs.remove(removal)
             removal.finished.set()

@@ -1,12 +1,11 @@
 """Actions from the list of downloads: on one row, on the selected rows, or on everything that matches the filter."""
 
-from functools import partial
 from typing import Any
 
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_ui.actions.confirm_and_undo import ManyTasks, TaskActions
 from ariacluster_ui.actions.pending_removals import PendingRemovals
-from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, send_many
+from ariacluster_ui.actions.task_dialogs import TaskDialogs, edit_many, move_or_copy_many
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, matching_filter
@@ -78,4 +77,7 @@ class ListActions(TaskActions):
             await self.on_change()
 
         with self._layout.client.content:
-            (edit_many if action == "edit" else partial(send_many, action))(self._layout, target.number, run)
+            if action == "edit":
+                edit_many(self._layout, target.number, run)
+            else:
+                move_or_copy_many(action, self._layout, target.number, run)

@@ -1,4 +1,4 @@
-"""Actions on one download that need a dialog: move, new link, edit."""
+"""Dialogs for actions on one or many downloads: move, copy, share, new link, edit."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -26,7 +26,7 @@ from ariacluster_ui.dialog import (
 from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
-from ariacluster_ui.presenters.task_limits import LIMITS, limit_text, parse_limits
+from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
 from ariacluster_ui.presenters.tasks import with_selection
 
 LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
@@ -133,7 +133,7 @@ class TaskDialogs(TaskActions):
             select_field("node", t("task.edit.node"), task.node or "", nodes | {"": t("add.any_node")}),
             text_field("dir", t("task.edit.dir"), task.dir, help=t("task.edit.dir_help")),
             text_field("max_attempts", t("task.edit.attempts"), str(task.max_attempts)),
-            *(_limit_field(name, task.options) for name in (LIMITS if is_torrent else LIMITS[:1])),
+            *(_limit_field(name, task.options) for name in (LIMITS if is_torrent else [DOWNLOAD_LIMIT])),
         ]
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
 
@@ -183,7 +183,7 @@ Run = Callable[..., Awaitable[None]]
 """Runs an action on many downloads, with the arguments of `NodeClient.bulk_action`."""
 
 
-def send_many(action: str, layout: Layout, number: int, run: Run) -> None:
+def move_or_copy_many(action: str, layout: Layout, number: int, run: Run) -> None:
     """Ask for the node of the action `move` or `copy`."""
     field = _node_field(layout)
     if field is None:
@@ -197,7 +197,7 @@ def send_many(action: str, layout: Layout, number: int, run: Run) -> None:
 
 
 def edit_many(layout: Layout, number: int, run: Run) -> None:
-    """Only the fields that the user fills in change."""
+    """Ask for changes to many downloads. Empty fields stay as they are."""
 
     async def submit(values: dict[str, Any]) -> None:
         if (changes := parse_common_changes(values)) != TaskPatch():
@@ -210,7 +210,7 @@ def edit_many(layout: Layout, number: int, run: Run) -> None:
         select_field("priority", t("task.priority"), "", priorities),
         text_field("dir", t("task.edit.dir"), help=t("task.edit.dir_help"), placeholder=t("tasks.edit.keep")),
         text_field("max_attempts", t("task.edit.attempts"), placeholder=t("tasks.edit.keep")),
-        _limit_field(LIMITS[0], {}),
+        _limit_field(DOWNLOAD_LIMIT, {}),
     ]
     open_dialog(t("tasks.edit.title", n=number), action=t("save"), submit=submit, fields=fields)
 

@@ -97,14 +97,14 @@ class TasksPage:
         self._query = kind.query({})
         self._view_number = 0
         """Number of the view that the browser shows, from its `view` event; 0 before the first one."""
-        self._requests = 0
-        self._last_shown = 0
+        self._request_count = 0
+        self._shown_request = 0
         """The latest request whose response was shown. Responses may overtake each other."""
         self._tasks = LatestTasks(layout.store)
         self._sent_rows: dict[str, dict[str, Any]] = {}
         self._sent_view = 0
         self._sent_page: dict[str, Any] = {}
-        self._revision = -1
+        self._revision: int | None = None
         actions.on_change = self._refresh
         layout.start_page(t(kind.title))
         self._list = kind.component(
@@ -136,18 +136,18 @@ class TasksPage:
         number, status = self._view_number, self._layout.store.status
         if not number or self._list.is_deleted:
             return
-        self._requests += 1
-        request, removed = self._requests, self._actions.removed_ids
+        self._request_count += 1
+        request, removed = self._request_count, self._actions.removed_ids
         try:
             # The node still has the tasks that are about to be removed: ask for as many more, so that the page is full.
             page = await self._layout.store.client.page(**self._query | {"limit": self._query["limit"] + len(removed)})
         except AriaClusterError as error:
             self._layout.send({"type": "tasks_page", "number": number, "error": translate(error.message)})
             return
-        if number != self._view_number or request < self._last_shown or self._list.is_deleted:
+        if number != self._view_number or request < self._shown_request or self._list.is_deleted:
             return
-        self._last_shown = request
-        self._revision = status.revision if status else -1
+        self._shown_request = request
+        self._revision = status.revision if status else None
         tasks = [task for task in page.tasks if task.id not in removed]
         hidden = len(page.tasks) - len(tasks)
         self._tasks.replace(tasks[: self._query["limit"]])

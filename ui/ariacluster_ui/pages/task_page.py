@@ -40,7 +40,7 @@ class TaskPage:
         self._ref = ref
         self._tasks = LatestTasks(layout.store)
         self._sent: str | None = None
-        self._last_entry = -1
+        self._last_event_seq: int | None = None
         """Number of the latest history entry that was sent."""
         self._details_version: object = None
         self._files: list[LiveFile] = []
@@ -50,12 +50,12 @@ class TaskPage:
             self._tasks.replace([known])
         title = known.name if known else t("task.title")
         self._header = layout.start_page(title, back="/tasks", back_text=t("nav.tasks"))
-        self._actions = TaskDialogs(layout, lambda: self._task)
-        self._actions.on_change = self._show_change
+        self._dialogs = TaskDialogs(layout, lambda: self._task)
+        self._dialogs.on_change = self._show_change
         self._detail = TaskDetail(icons={name: action.icon for name, action in ACTIONS.items()})
         self._detail.on("ready", self._send_all)
         self._detail.on("action", self._run_action)
-        self._detail.on("choose", lambda: self._actions.choose_files(self._files))
+        self._detail.on("choose", lambda: self._dialogs.choose_files(self._files))
         self._placeholder = ui.element("div")
         ui.timer(0, self._load, once=True)
         ui.timer(REFRESH_S, self._refresh)
@@ -87,7 +87,7 @@ class TaskPage:
         return task
 
     async def _run_action(self, event: Any) -> None:
-        await self._actions.handle(str(event.args.get("action")))
+        await self._dialogs.handle(str(event.args.get("action")))
 
     async def _show_change(self) -> None:
         """Show the result of an action at once, not with the next events."""
@@ -117,7 +117,7 @@ class TaskPage:
 
     async def _send_all(self) -> None:
         """Messages that were sent before the component was ready are lost: send them again."""
-        self._sent, self._details_version, self._last_entry = None, None, -1
+        self._sent, self._details_version, self._last_event_seq = None, None, None
         self._send_task()
         await self._refresh()
 
@@ -146,8 +146,8 @@ class TaskPage:
         newest = max(
             (entry.seq for entry in self._layout.store.history if entry.task == task.id or entry.count > 1), default=0
         )
-        if newest == self._last_entry:
+        if newest == self._last_event_seq:
             return
         entries = await self._layout.store.client.history(task=task.id, limit=MAX_HISTORY)
-        self._last_entry = newest
+        self._last_event_seq = newest
         self._layout.send({"type": "task_history", "rows": [event_row(entry) for entry in entries]})

@@ -57,7 +57,7 @@ EVENT_FILTERS: dict[str, tuple[str, ...]] = {
 }
 """The filters of the activity page, with the kinds that each one shows."""
 
-NO_LONGER_THERE = ("task_removed", "node_left")
+REMOVAL_EVENTS = ("task_removed", "node_left")
 """Events without a link, because there is no page for what was removed."""
 
 
@@ -74,7 +74,7 @@ def event_row(entry: HistoryEntry) -> dict[str, Any]:
         "tone": tone,
         "text": message_or_text(entry.text_code, entry.text),
         "name": name if name in entry.text else "",
-        "to": None if entry.kind in NO_LONGER_THERE else to,
+        "to": None if entry.kind in REMOVAL_EVENTS else to,
         "node": entry.node,
         "client": entry.requested_by,
     }

@@ -65,7 +65,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
 
 
 def _offline(nodes: list[NodeResource], *, quorum: bool) -> dict[str, Any]:
-    """Without a majority, nobody can move the downloads of an offline node."""
+    """Describe the offline nodes. The text differs without a quorum, because their downloads can't move then."""
     if len(nodes) > 1:
         key = "problem.offline_many" if quorum else "problem.offline_many_no_quorum"
         values = {"n": len(nodes), "nodes": [node.name for node in nodes]}

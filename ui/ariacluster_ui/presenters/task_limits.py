@@ -8,7 +8,8 @@ from ariacluster import units
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_ui.presenters.settings import PARSERS
 
-LIMITS = ("max-download-limit", "max-upload-limit", "seed-ratio", "seed-time")
+DOWNLOAD_LIMIT = "max-download-limit"
+LIMITS = (DOWNLOAD_LIMIT, "max-upload-limit", "seed-ratio", "seed-time")
 """All but the first only apply to torrents. `option.NAME` is the label."""
 
 _NUMBER = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")

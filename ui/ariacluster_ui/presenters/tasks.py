@@ -28,8 +28,8 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
 ASSIGNED = ("queued", "downloading", "completed")
 """In these states, `reason` says why the node was chosen; in the others, why the task waits."""
 
-ABOUT_FILES = ("copy.", "file_error.")
-"""Reasons that begin with these say where the files are instead."""
+FILE_REASON_PREFIXES = ("copy.", "file_error.")
+"""Reason codes with these prefixes describe the files, not the choice of the node."""
 
 LIST_TABS: dict[str, tuple[str, ...]] = {
     "all": (),
@@ -73,7 +73,7 @@ def short_row(task: TaskResource) -> dict[str, Any]:
 
 def list_row(task: TaskResource) -> dict[str, Any]:
     """`reason`: why the task waits, or what went wrong. Why its node was chosen is on the task's own page."""
-    stored = task.status == "completed" and not task.reason_code.startswith(ABOUT_FILES)
+    stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
     chosen = stored or task.reason_code.startswith("placement.")
     return short_row(task) | {
         "status": task.status,
@@ -102,7 +102,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "reason": message_or_text(task.reason_code, task.error_message or task.reason),
         "assigned": task.status in ASSIGNED
         and task.worker_id is not None
-        and not task.reason_code.startswith(ABOUT_FILES),
+        and not task.reason_code.startswith(FILE_REASON_PREFIXES),
         "locations": _locations(task),
         "needs_link": task.needs_link,
         "connections": task.connections,

@@ -29,7 +29,7 @@ const PRIORITIES = ["low", "normal", "high", "urgent"];
 const DRAG_EVENTS = ["dragenter", "dragover", "dragleave", "drop"];
 
 const isField = (element) => element?.closest?.("input, textarea, select, [contenteditable]");
-// The same key twice is the same request: a repeated click does not add anything twice.
+// An idempotency key: a repeated click sends the same one, so the node adds nothing twice.
 const newKey = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(12)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 const isPartial = (upload) => upload.wanted.length < upload.files.length;
@@ -264,7 +264,7 @@ export default {
         this.reset();
         this.close();
       } else {
-        // What was rejected stays in the dialog.
+        // Rejected links stay in the dialog, so that the user can correct them.
         const names = new Set(message.rejected.map((row) => row.text));
         this.key = newKey();
         this.text = message.text;

@@ -5,7 +5,7 @@ import { reactive } from "vue";
 export const prefix = new URL(import.meta.url).pathname.split("/_nicegui/")[0];
 export const url = (path) => prefix + path;
 
-// Of a file of a download, numbered from 1, or of a zip archive of all files.
+// The URL of a download's file, numbered from 1, or of a zip archive of all its files.
 export const fileUrl = (task, index) => url(`/ui/files/${task}${index ? `/${index}` : ".zip"}`);
 
 export const route = reactive({ path: location.pathname.slice(prefix.length) || "/", search: location.search });

@@ -2,9 +2,9 @@
 import { COLORS, format, nodeName, state, t } from "ariacluster";
 
 const SPEED_POINTS = 300;
-const MIN_POINTS = 60; // while there are fewer, they are spread over the width of so many
+const MIN_POINTS = 60; // the time axis always spans at least this many points
 const MAX_LAYERS = 8; // with more nodes, the slowest ones share the last layer
-const RERANK_INTERVAL = 7; // updates; so long, layers keep their places
+const RERANK_INTERVAL = 7; // updates between two reorderings of the layers
 const AXIS_HEIGHT = 22;
 const LABEL_MARGIN = 26; // pixels; a time closer to the edge would be cut off
 

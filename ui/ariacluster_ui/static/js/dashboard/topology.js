@@ -83,7 +83,7 @@ export default {
     },
     cells() {
       const count = this.nodes.length;
-      // Of the numbers of columns that give a compact shape, take the one that fills the last row best.
+      // Choose the number of columns that gives a compact shape and fills the last row best.
       const ideal = Math.ceil(Math.sqrt(count * 1.2));
       const waste = (columns) => Math.ceil(count / columns) * columns - count + Math.abs(columns - ideal) / 4;
       const columns = [ideal - 1, ideal, ideal + 1, ideal + 2].reduce((a, b) => (waste(b) < waste(a) ? b : a));

@@ -7,7 +7,7 @@ export const isViewable = (path) => VIEWABLE.test(path); // in a browser
 
 export const isOnline = ({ node }) => state.nodes[node]?.status !== "offline";
 
-// Of the file, or of a zip archive if there are several. Empty if no node can send them.
+// The URL of the file, or of a zip archive if there are several. Empty if no node can send them.
 export const downloadUrl = ({ id, locations, file_count: count }) =>
   count && locations.some(isOnline) ? fileUrl(id, count === 1 ? 1 : 0) : "";
 

@@ -51,7 +51,7 @@ export default {
         return { name, fill, path: boxes.join("") };
       });
     },
-    // Of the day that the user points at, or else of all days.
+    // The totals of the day that the user points at, or else of all days.
     totals() {
       const day = this.days[this.pointed];
       const rows = this.series.map((one) => ({ ...one, total: day ? day.bytes.get(one.name) || 0 : one.total }));

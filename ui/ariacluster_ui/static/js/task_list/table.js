@@ -16,7 +16,7 @@ const GROUP_NAMES = new Map([
   ["tag", (task) => task.tags.join(", ") || t("tasks.no_tag")],
 ]);
 const MAX_TAGS = 200;
-const KEEP_ORDER_MS = 4000; // after the pointer was over the list, rows keep their places for so long
+const KEEP_ORDER_MS = 4000; // rows keep their places this long after the pointer was over the list
 const LONG_PRESS_MS = 500;
 const LONG_PRESS_PIXELS = 8; // a finger that moves further scrolls
 

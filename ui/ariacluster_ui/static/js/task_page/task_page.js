@@ -85,7 +85,7 @@ export default {
     chart() {
       return sparkline(this.speeds.length ? this.speeds : [this.task.speed], 600, 72);
     },
-    // Without the one that the error message offers.
+    // Leave out the action that the error message already offers.
     otherActions() {
       return this.task.actions.filter((action) => action !== this.advice?.action);
     },
@@ -103,7 +103,7 @@ export default {
       }));
       return [{ id: "copy_link", text: t("task.do.copy_link"), icon: "copy" }, ...items];
     },
-    // Without the name of the node, which is shown above it.
+    // Leave out the name of the node, because it is shown above the reason.
     reason() {
       const text = translate(this.task.reason);
       const start = `${nodeName(this.task.node)}: `;
@@ -181,7 +181,7 @@ export default {
       // In a long list, those that send data come first.
       return all.length > VISIBLE_ROWS ? [...all.filter((row) => row.speed), ...all.filter((row) => !row.speed)] : all;
     },
-    // What the user can do about a failed download.
+    // The action that may fix a failed download.
     advice() {
       if (this.task.status !== "failed") return null;
       if (this.task.needs_link) return { text: t("task.advice.link"), action: "relink" };
