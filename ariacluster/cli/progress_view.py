@@ -79,7 +79,7 @@ class LinesView(RecordsView):
     def changed(self, task: TaskResource) -> None:
         cell = task_state(task.status)
         line = Text.assemble((task.id, "dim"), "  ", (f"{cell.text:<13}", cell.style), "  ", plain(task.name))
-        if more := " ".join(locations(task)) or detail(task):
+        if more := " ".join(locations(task)) or short_status(task):
             line.append(f"  {plain(more)}", style="dim")
         self._output.sentence(line)
 
@@ -139,11 +139,11 @@ class LiveView:
             before = self._task_speeds.get(task.id, float(task.download_speed))
             self._task_speeds[task.id] = before + SMOOTHING * (task.download_speed - before)
         size = self._output.console.size
-        lines = block(watch, self._task_speeds, size.width, size.height, self._redraws, problem)
+        lines = unfinished_lines(watch, self._task_speeds, size.width, size.height, self._redraws, problem)
         self._live.update(Text("\n").join(lines), refresh=True)
 
 
-def block(
+def unfinished_lines(
     watch: Watch, task_speeds: dict[str, float], width: int, height: int, redraws: int, problem: str = ""
 ) -> list[Text]:
     """Return the part that is redrawn: a line per unfinished task, as many as fit, and one with the totals."""
@@ -206,7 +206,9 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
                 line.append(gap + (text if column == "node" else pad + text), style=style)
         else:
             rest = width - 4 - name_width - len(gap)
-            line.append(elide(detail(task) or task.status, rest), style="dim" if task.status != "paused" else "yellow")
+            line.append(
+                elide(short_status(task) or task.status, rest), style="dim" if task.status != "paused" else "yellow"
+            )
         line.truncate(width - 1)
         lines.append(line)
     return lines
@@ -282,7 +284,7 @@ def _summary(watch: Watch, seconds: float) -> Text:
     return text.append(f"  {units.format_size(done)} in {units.format_duration(seconds)}", style="dim")
 
 
-def detail(task: TaskResource) -> str:
+def short_status(task: TaskResource) -> str:
     """Return where a task runs or why it doesn't, in a few words."""
     if task.status == "completed" and not task.delivering:
         return f"{units.format_size(task.total_bytes)}" + (f" on {task.worker_name}" if task.worker_name else "")
@@ -301,7 +303,7 @@ def print_result(output: Output, result: TaskResource | dict[str, str]) -> None:
         return
     cell = task_state(result.status)
     line = Text.assemble((f"{cell.text:<13}", cell.style), "  ", (result.id, "dim"), "  ", plain(result.name))
-    more = detail(result)
+    more = short_status(result)
     output.sentence(line.append(f"  {plain(more)}", style="dim") if more else line)
 
 

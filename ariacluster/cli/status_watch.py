@@ -46,10 +46,10 @@ SMOOTHING = 0.3
 class DashboardState:
     """The latest known state of the cluster. `problem`: why the connection is lost, or empty."""
 
-    def __init__(self, status: StatusResource, nodes: Sequence[NodeResource], latest: Sequence[HistoryEntry]) -> None:
+    def __init__(self, status: StatusResource, nodes: Sequence[NodeResource], events: Sequence[HistoryEntry]) -> None:
         self.status = status
         self.nodes = {node.id: node for node in nodes}
-        self.latest: deque[HistoryEntry] = deque(sorted(latest, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
+        self.events: deque[HistoryEntry] = deque(sorted(events, key=lambda entry: entry.seq), maxlen=MAX_EVENTS)
         self.top: list[TaskResource] = []
         self.stale = False
         self.problem = ""
@@ -58,7 +58,7 @@ class DashboardState:
         self.task_speeds: dict[str, float] = {}
         self.redraws = 0
 
-    def take(self, frame: Frame | Disconnected) -> None:
+    def apply(self, frame: Frame | Disconnected) -> None:
         """Apply an event."""
         match frame:
             case Disconnected():
@@ -79,7 +79,7 @@ class DashboardState:
                         before = {**before, reported["id"]: msgspec.convert({**known, **reported}, NodeResource)}
                 self.nodes = {node_id: node for node_id, node in before.items() if node_id not in frame.gone}
             case History():
-                self.latest.append(frame.entry)
+                self.events.append(frame.entry)
 
     def tick(self) -> None:
         """Record the current speeds; called once a second."""
@@ -106,7 +106,7 @@ async def keep_updated(state: DashboardState, url: str, changed: asyncio.Event) 
         node_urls(url, list(state.nodes.values())), topics=("summary", "nodes", "history"), top=MAX_DOWNLOADS
     ) as stream:
         async for frame in stream:
-            state.take(frame)
+            state.apply(frame)
             changed.set()
 
 
@@ -214,9 +214,9 @@ def _problems(state: DashboardState, width: int) -> list[Text]:
 
 
 def _events(state: DashboardState, width: int, max_lines: int) -> list[Text]:
-    if max_lines < 1 or not state.latest:
+    if max_lines < 1 or not state.events:
         return []
-    return [event_line(entry, width, short=True) for entry in list(state.latest)[-max_lines:]]
+    return [event_line(entry, width, short=True) for entry in list(state.events)[-max_lines:]]
 
 
 def _footer(state: DashboardState, width: int) -> Text:

@@ -13,13 +13,13 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.resources import TaskResource
 
-INTERVAL = 0.5
+POLL_INTERVAL_S = 0.5
 """Seconds between two requests."""
 
-BEAT = 0.25
+REDRAW_INTERVAL_S = 0.25
 """Seconds between two redraws, also while waiting for a response."""
 
-REQUEST_TIMEOUT = 2.0
+REQUEST_TIMEOUT_S = 2.0
 """Seconds after which the view says that the node doesn't answer."""
 
 MAX_OUTAGE_S = 300.0
@@ -144,7 +144,7 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
     If the node fails, continue on another one. Raises the last error if the node never answered or none is reachable
     for `MAX_OUTAGE_S`, and 4xx errors at once.
     """
-    client.deadline = REQUEST_TIMEOUT
+    client.deadline = REQUEST_TIMEOUT_S
     last_response = time.monotonic()
     problem = ""
     with view:
@@ -154,7 +154,7 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
             try:
                 while not refresh.done():
                     view.draw(watch, problem)
-                    await asyncio.wait({refresh}, timeout=BEAT)
+                    await asyncio.wait({refresh}, timeout=REDRAW_INTERVAL_S)
                 changed, removed = refresh.result()
             except AriaClusterError as error:
                 # 5xx errors may be temporary.
@@ -177,12 +177,15 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                     await refresh
             # Spend at most a third of the time on requests: a list of many thousands takes a while.
             await _pause(
-                max(INTERVAL, 2 * (time.monotonic() - began) if not problem else INTERVAL), watch, view, problem
+                max(POLL_INTERVAL_S, 2 * (time.monotonic() - began) if not problem else POLL_INTERVAL_S),
+                watch,
+                view,
+                problem,
             )
 
 
 async def _pause(seconds: float, watch: Watch, view: View, problem: str) -> None:
     ends = time.monotonic() + seconds
     while (left := ends - time.monotonic()) > 0:
-        await asyncio.sleep(min(left, BEAT))
+        await asyncio.sleep(min(left, REDRAW_INTERVAL_S))
         view.draw(watch, problem)

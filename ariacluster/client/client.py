@@ -52,11 +52,11 @@ MAX_IDS = 100
 
 
 class TaskPage(NamedTuple):
-    """A page of the task list. `total`: number of all matching tasks; `more`: link to the next page."""
+    """A page of the task list. `total`: number of all matching tasks; `next_page`: its link, if there is one."""
 
     tasks: list[TaskResource]
     total: int
-    more: str | None
+    next_page: str | None
 
 
 class FileInfo(NamedTuple):
@@ -255,12 +255,12 @@ class NodeClient:
         sort: str = "",
         offset: int = 0,
         limit: int | None = None,
-        more: str | None = None,
+        next_page: str | None = None,
     ) -> TaskPage:
         """Return one page of the task list.
 
-        `more`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`, descending with a leading
-        `-`. `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
+        `next_page`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`; `-KEY` reverses it.
+        `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
         """
         query = _query(
             limit=limit and min(limit, routes.MAX_LIMIT),
@@ -271,7 +271,7 @@ class NodeClient:
             sort=sort,
         )
         query |= {name: str(value) for name, value in {**(files or {}), "offset": offset}.items() if value}
-        response = await self._transport.call("GET", more or routes.TASKS, query=None if more else query)
+        response = await self._transport.call("GET", next_page or routes.TASKS, query=None if next_page else query)
         tasks = self._transport.decode(response, list[TaskResource])
         total = int(response.total) if response.total.isdecimal() else len(tasks)
         return TaskPage(tasks, total, self._transport.next_page(response))
@@ -282,9 +282,9 @@ class NodeClient:
         while True:
             for task in page.tasks:
                 yield task
-            if page.more is None:
+            if page.next_page is None:
                 return
-            page = await self.page(more=page.more)
+            page = await self.page(next_page=page.next_page)
 
     async def tasks_by_id(self, ids: Iterable[str]) -> dict[str, TaskResource]:
         """Return the tasks with these complete ids. Removed tasks are missing from the result."""
@@ -292,10 +292,10 @@ class NodeClient:
         found: dict[str, TaskResource] = {}
         for start in range(0, len(wanted), MAX_IDS):
             part = wanted[start : start + MAX_IDS]
-            page = await self.page(more=f"{routes.TASKS}?{urlencode({'ids': ','.join(part), 'limit': MAX_IDS})}")
+            page = await self.page(next_page=f"{routes.TASKS}?{urlencode({'ids': ','.join(part), 'limit': MAX_IDS})}")
             found |= {task.id: task for task in page.tasks}
-            while page.more is not None:  # large tasks take several pages
-                page = await self.page(more=page.more)
+            while page.next_page is not None:  # large tasks take several pages
+                page = await self.page(next_page=page.next_page)
                 found |= {task.id: task for task in page.tasks}
         return found
 
@@ -348,18 +348,6 @@ class NodeClient:
     async def revoke_links(self, ref: str) -> str:
         """Revoke all links to files of a task; return a message for the user."""
         return await self._delete(fill_path(routes.TASK_SHARE, ref))
-
-    async def pause(self, ref: str) -> TaskResource:
-        return await self.run_action(ref, "pause")
-
-    async def resume(self, ref: str) -> TaskResource:
-        return await self.run_action(ref, "resume")
-
-    async def retry(self, ref: str) -> TaskResource:
-        return await self.run_action(ref, "retry")
-
-    async def cancel(self, ref: str) -> TaskResource:
-        return await self.run_action(ref, "cancel")
 
     async def move(self, ref: str, node: str) -> TaskResource:
         """Move a task and its files, also partial ones, to another node, by name or id. Raises `Conflict` if that can't run

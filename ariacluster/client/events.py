@@ -16,7 +16,7 @@ from ariacluster.messages import message
 from ariacluster.protocol import routes
 from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watch
 
-RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.5, 5.0
+RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S = 0.5, 5.0
 """Seconds between attempts to connect; doubles after each round through all nodes, minus up to 50 % jitter."""
 
 CONNECT_TIMEOUT_S = 5.0
@@ -93,7 +93,7 @@ class EventStream:
                 await self._close_connection()
                 self._url_index += 1
                 # Only a lasting connection resets the delay: a node may accept and close at once.
-                if _now() - self._connected_at > MAX_RECONNECT_DELAY:
+                if _now() - self._connected_at > MAX_RECONNECT_DELAY_S:
                     self._attempts = 0
                 self._connected_at = float("inf")
                 if not self._is_disconnected:
@@ -111,7 +111,7 @@ class EventStream:
         if self._session is None:
             raise RuntimeError("EventStream is an async context manager: use it with `async with`")
         if self._attempts:
-            delay = min(MAX_RECONNECT_DELAY, RECONNECT_DELAY * 2 ** min(self._attempts // len(self._urls), 10))
+            delay = min(MAX_RECONNECT_DELAY_S, RECONNECT_DELAY_S * 2 ** min(self._attempts // len(self._urls), 10))
             await asyncio.sleep(delay * random.uniform(0.5, 1.0))
         self._attempts += 1
         query = {"topics": self._topics}

@@ -19,7 +19,7 @@ from ariacluster.units import parse_duration
 DEFAULT_LIMIT = 50
 """Number of events shown without `--limit` and `--since`."""
 
-PAGE = 500
+PAGE_SIZE = 500
 """Events per request."""
 
 
@@ -116,7 +116,7 @@ async def _past_entries(
     entries: list[HistoryEntry] = []
     before: int | None = None
     while limit is None or len(entries) < limit:
-        page_size = PAGE if limit is None else min(PAGE, limit - len(entries))
+        page_size = PAGE_SIZE if limit is None else min(PAGE_SIZE, limit - len(entries))
         page = await client.history(**wanted._asdict(), limit=page_size, before=before)
         matching = [entry for entry in page if entry.seq > after and (begin is None or entry.at >= begin)]
         entries.extend(matching)

@@ -20,7 +20,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource
 
-INTERVAL = 1.0
+POLL_INTERVAL_S = 1.0
 """Seconds between two requests while waiting for a node to drain: nodes report once a second."""
 
 Node = Annotated[
@@ -167,7 +167,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
                 return ExitCode.FAILED
             if not node.tasks_left:
                 break
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(POLL_INTERVAL_S)
             nodes = await client.nodes()
             found = next((other for other in nodes if other.id == node.id), None)
             if found is None:

@@ -97,7 +97,7 @@ async def _list_tasks(
 ) -> tuple[list[TaskResource], int]:
     """Return at most `limit` tasks, and how many match. With `-o ndjson` they are printed page by page."""
     found: list[TaskResource] = []
-    more: str | None = None
+    next_page: str | None = None
     while True:
         page = await client.page(
             states=matching.state,
@@ -106,14 +106,14 @@ async def _list_tasks(
             q=matching.q,
             sort=sort,
             limit=routes.MAX_LIMIT if limit is None else limit,
-            more=more,
+            next_page=next_page,
         )
         tasks = page.tasks if limit is None else page.tasks[: limit - len(found)]
         if invocation.output.format == "ndjson":
             invocation.output.document(tasks)
         found.extend(tasks)
-        more = page.more
-        if more is None or (limit is not None and len(found) >= limit):
+        next_page = page.next_page
+        if next_page is None or (limit is not None and len(found) >= limit):
             return found, page.total
 
 

@@ -160,7 +160,7 @@ async def test_drain_and_undrain_show_the_state_of_the_node(site: ServedSite, ru
 
 @pytest.fixture
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ariacluster.cli.commands.node.INTERVAL", 0.01)
+    monkeypatch.setattr("ariacluster.cli.commands.node.POLL_INTERVAL_S", 0.01)
 
 
 @pytest.mark.usefixtures("_quick")

@@ -29,7 +29,7 @@ async def test_events_shows_the_latest_oldest_first(site: ServedSite, run: Run) 
 
 
 async def test_events_requests_all_pages(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "PAGE", 10)
+    monkeypatch.setattr(events, "PAGE_SIZE", 10)
     for _ in range(44):  # the first event is that the node has joined
         await site.put("pending")
     assert seqs(await run("events", "--since", "7", "-o", "ndjson")) == list(range(8, 46))

@@ -47,7 +47,7 @@ async def site(site: ServedSite) -> ServedSite:
 async def scene(site: ServedSite, api: ServedApi) -> DashboardState:
     async with NodeClient(api.url) as client:
         scene = await load_dashboard(client)
-    scene.take(Summary(status=scene.status, top=site.tasks()[:1]))
+    scene.apply(Summary(status=scene.status, top=site.tasks()[:1]))
     scene.tick()
     return scene
 
@@ -58,20 +58,20 @@ def shown(scene: DashboardState, width: int, height: int) -> list[str]:
 
 async def test_dashboard_state_applies_events(site: ServedSite, scene: DashboardState) -> None:
     alpha, gamma = site.nodes["alpha"].me.id, site.nodes["gamma"].me.id
-    scene.take(Nodes(nodes=[{"id": alpha, "download_speed": 7}], gone=[gamma]))
+    scene.apply(Nodes(nodes=[{"id": alpha, "download_speed": 7}], gone=[gamma]))
     assert scene.nodes[alpha].download_speed == 7 and scene.nodes[alpha].used_slots == 1
     assert gamma not in scene.nodes
-    scene.take(Nodes(nodes=[{"id": "id-unknown", "download_speed": 7}]))
+    scene.apply(Nodes(nodes=[{"id": "id-unknown", "download_speed": 7}]))
     assert "id-unknown" not in scene.nodes, "it is told whole before it is told in part"
     whole: dict[str, Any] = msgspec.to_builtins(node("new"))
-    scene.take(Nodes(nodes=[whole], whole=True))
+    scene.apply(Nodes(nodes=[whole], whole=True))
     assert list(scene.nodes) == ["id-new"]
-    scene.take(Disconnected("Away."))
+    scene.apply(Disconnected("Away."))
     assert scene.problem == "Away."
-    scene.take(Hello(node=NamedId("a", "a"), version="1", seq=1, resumed=True))
+    scene.apply(Hello(node=NamedId("a", "a"), version="1", seq=1, resumed=True))
     assert scene.problem == ""
-    scene.take(History(entry=happened(99, "Newest.")))
-    assert scene.latest[-1].text == "Newest."
+    scene.apply(History(entry=happened(99, "Newest.")))
+    assert scene.events[-1].text == "Newest."
 
 
 async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> None:
@@ -92,9 +92,9 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
         assert words in text
     assert "alpha started downloading file-1.bin." in text
     assert lines[-1] == "connected to alpha   q: quit (downloads continue)"
-    scene.take(Disconnected("The node cannot be reached."))
+    scene.apply(Disconnected("The node cannot be reached."))
     assert shown(scene, 100, 26)[-1].startswith("↻ reconnecting")
-    scene.take(Hello(node=NamedId("a", "a"), version="1", seq=1, resumed=True))
+    scene.apply(Hello(node=NamedId("a", "a"), version="1", seq=1, resumed=True))
     scene.stale = True
     assert "out of contact with the leader" in shown(scene, 100, 26)[-1]
 
@@ -103,10 +103,10 @@ async def test_dashboard_shows_nodes_tasks_and_events(scene: DashboardState) -> 
 @pytest.mark.parametrize("height", [3, 8, 24, 60])
 async def test_dashboard_fits_any_window(scene: DashboardState, width: int, height: int) -> None:
     for number in range(60):
-        scene.take(Nodes(nodes=[msgspec.to_builtins(node(f"node-{number}" + "x" * 40, problem="t" * 200))]))
-        scene.take(History(entry=happened(100 + number, "\x1b[2J日本" * 60)))
+        scene.apply(Nodes(nodes=[msgspec.to_builtins(node(f"node-{number}" + "x" * 40, problem="t" * 200))]))
+        scene.apply(History(entry=happened(100 + number, "\x1b[2J日本" * 60)))
         scene.tick()
-    scene.take(Summary(status=scene.status, top=[task(n, **running(n, 100)) for n in range(1, 30)]))
+    scene.apply(Summary(status=scene.status, top=[task(n, **running(n, 100)) for n in range(1, 30)]))
     lines = draw(scene, width, height)
     assert len(lines) <= height
     assert "\x1b" not in "".join(line.plain for line in lines)

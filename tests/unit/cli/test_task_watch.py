@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli import task_watch as watching
-from ariacluster.cli.progress_view import block, detail, finished_lines
+from ariacluster.cli import task_watch
+from ariacluster.cli.progress_view import finished_lines, short_status, unfinished_lines
 from ariacluster.cli.task_watch import Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.client.transport import NotReached
@@ -52,9 +52,9 @@ class RecordingView:
 
 @pytest.fixture(autouse=True)
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watching, "INTERVAL", 0.01)
-    monkeypatch.setattr(watching, "BEAT", 0.005)
-    monkeypatch.setattr(watching, "REQUEST_TIMEOUT", 0.2)
+    monkeypatch.setattr(task_watch, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(task_watch, "REDRAW_INTERVAL_S", 0.005)
+    monkeypatch.setattr(task_watch, "REQUEST_TIMEOUT_S", 0.2)
 
 
 async def watched(watch: Watch, client: NodeClient, recorder: RecordingView | None = None) -> RecordingView:
@@ -147,7 +147,7 @@ async def test_follow_survives_outages_of_node_and_leader(site: ServedSite, api:
 async def test_follow_fails_after_a_long_outage(
     site: ServedSite, api: ServedApi, client: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "MAX_OUTAGE_S", 0.3)
+    monkeypatch.setattr(task_watch, "MAX_OUTAGE_S", 0.3)
     await site.put("pending")
     await api.stop()
     with pytest.raises(NotReached):
@@ -166,7 +166,7 @@ async def test_follow_fails_if_the_node_never_answered(api: ServedApi, client: N
 def picture(tasks: list[TaskResource], width: int, height: int = 24, problem: str = "") -> list[str]:
     watch = Watch(NodeClient("http://unused"), tasks)
     speeds = {task.id: float(task.download_speed) for task in tasks}
-    return [line.plain for line in block(watch, speeds, width, height, 3, problem)]
+    return [line.plain for line in unfinished_lines(watch, speeds, width, height, 3, problem)]
 
 
 TASKS = [
@@ -202,7 +202,7 @@ def test_progress_shows_reconnecting() -> None:
 def test_progress_fits_any_window(width: int, height: int) -> None:
     many = [*TASKS, *(task(number, **running(number, 100, node="n" * 40)) for number in range(10, 60))]
     watch = Watch(NodeClient("http://unused"), many)
-    lines = block(watch, {}, width, height, 7)
+    lines = unfinished_lines(watch, {}, width, height, 7)
     assert len(lines) <= max(height - 1, 5)
     assert all(line.cell_len < max(width, 21) for line in lines)
     if height < 50:
@@ -219,4 +219,4 @@ def test_finished_task_stays_as_a_line(width: int) -> None:
 
 
 def test_detail_names_the_node_once() -> None:
-    assert detail(task(1, **QUEUED | {"reason": "alpha: 5 of 5 slots free"})) == "on alpha: 5 of 5 slots free"
+    assert short_status(task(1, **QUEUED | {"reason": "alpha: 5 of 5 slots free"})) == "on alpha: 5 of 5 slots free"

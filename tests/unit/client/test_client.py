@@ -39,10 +39,10 @@ async def test_client_returns_typed_resources(site: ServedSite, client: NodeClie
     assert (await client.status()).total_tasks == 1
     assert [node.name for node in await client.nodes()] == ["alpha"]
     assert (await client.node("alpha")).role == "leader"
-    assert (await client.pause(made.id)).status == "paused"
-    assert (await client.resume(made.id)).status == "pending"
-    assert (await client.cancel(made.id)).status == "canceled"
-    assert (await client.retry(made.id)).status == "pending"
+    assert (await client.run_action(made.id, "pause")).status == "paused"
+    assert (await client.run_action(made.id, "resume")).status == "pending"
+    assert (await client.run_action(made.id, "cancel")).status == "canceled"
+    assert (await client.run_action(made.id, "retry")).status == "pending"
     assert made.id in await client.remove(made.id)
     assert site.tasks() == []
     beta = await site.add("beta")
@@ -90,7 +90,7 @@ async def test_problem_becomes_the_error_with_its_code(client: NodeClient) -> No
         await client.task("feed")
     made = await client.submit(TaskCreate(url=URL))
     with pytest.raises(InvalidTransition):
-        await client.resume(made.id)
+        await client.run_action(made.id, "resume")
 
 
 async def test_unknown_problem_code_is_still_an_error(api: ServedApi, client: NodeClient) -> None:
@@ -121,7 +121,7 @@ async def test_last_error_is_raised_instead_of_a_timeout(api: ServedApi) -> None
 async def test_request_waits_for_an_election(api: ServedApi, client: NodeClient) -> None:
     made = await client.submit(TaskCreate(url=URL))
     api.faults = [NoLeader("An election is going on.")] * 3
-    assert (await client.cancel(made.id)).status == "canceled"
+    assert (await client.run_action(made.id, "cancel")).status == "canceled"
 
 
 async def test_no_leader_is_reported_at_the_deadline(api: ServedApi) -> None:
@@ -139,7 +139,7 @@ async def test_unsafe_request_is_not_repeated(api: ServedApi, client: NodeClient
     api.faults = [None]
     wanted = len(api.requests)
     with pytest.raises(NotReached):
-        await client.pause(made.id)
+        await client.run_action(made.id, "pause")
     assert len(api.requests) == wanted + 1
 
 
@@ -221,8 +221,8 @@ async def test_each_task_requests_all_pages(site: ServedSite, api: ServedApi, cl
     assert len(api.requests) == 2
     first = await client.page(limit=7)
     assert (len(first.tasks), first.total) == (7, 2401)
-    assert first.more is not None
-    second = await client.page(more=first.more)
+    assert first.next_page is not None
+    second = await client.page(next_page=first.next_page)
     assert second.tasks[0].id == ids[7]
 
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from ariacluster.client import events as room
+from ariacluster.client import events as client_events
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.protocol.events import Bye, Frame, Hello, History
 from ariacluster.protocol.resources import HistoryEntry, NamedId
@@ -69,8 +69,8 @@ async def running() -> AsyncIterator[Server]:
 
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "RECONNECT_DELAY", 0.005)
-    monkeypatch.setattr(room, "MAX_RECONNECT_DELAY", 0.02)
+    monkeypatch.setattr(client_events, "RECONNECT_DELAY_S", 0.005)
+    monkeypatch.setattr(client_events, "MAX_RECONNECT_DELAY_S", 0.02)
 
 
 @pytest.fixture
