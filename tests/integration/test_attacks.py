@@ -517,8 +517,8 @@ async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None
         await node.stop()
 
 
-SMALL_TABLE = """
-from ariacluster.domain import task_commands
+FEW_TASKS = """
+from ariacluster_node.state import task_commands
 from ariacluster_node.main import main
 task_commands.MAX_TASKS = 2
 main()
@@ -526,7 +526,7 @@ main()
 
 
 async def test_full_table_refuses_tasks_until_one_is_removed(tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, 1, programs=[(sys.executable, "-c", SMALL_TABLE)]) as cluster:
+    async with nodes.cluster(tmp_path, 1, programs=[(sys.executable, "-c", FEW_TASKS)]) as cluster:
         [node] = cluster.nodes
         body = {"url": "http://127.0.0.1:9/file", "paused": True, "force": True}
         _, (_, second), (status, problem) = [await node.post("/tasks", body) for _ in range(3)]
