@@ -40,16 +40,16 @@ class SettingsService:
 
     def show(self) -> ClusterSettings:
         """Return the settings without their secrets."""
-        settings = self._replica.table.settings
+        settings = self._replica.state.settings
         return msgspec.structs.replace(settings, notify=" ".join(map(redact_target, settings.notify_targets)))
 
     async def change(self, patch: SettingsPatch) -> ClusterSettings:
         """Change the settings in the patch. Committed when this returns. Raises `InvalidInput`."""
 
         def command() -> UpdateSettings | None:
-            current = self._replica.table.settings
+            current = self._replica.state.settings
             changed = _patched(current, patch, self._credentials)
-            members = self._replica.table.members.values()
+            members = self._replica.state.members.values()
             if changed.deliver_to != current.deliver_to:
                 delivery_rules.check_target(changed.deliver_to, members)
             if changed.delivery_rules != current.delivery_rules:

@@ -207,7 +207,7 @@ class Node:
             self._cleanup.push_async_callback(client.stop)
 
     def _create_member(self) -> Member:
-        """Return this node as the cluster's table describes it."""
+        """Return this node as the cluster's state describes it."""
         settings = self._settings
         address = local_address(settings.bind) if settings.bind in ANY_ADDRESS else self._bound_to
         return Member(
@@ -253,7 +253,7 @@ class Node:
         )
         self._cleanup.push_async_callback(self._wiring.copy_downloader.stop)
         self._wiring.replica.knows_time.clear()
-        logs.name_nodes(lambda node: self._wiring.replica.table.name_of(node))
+        logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
 
     async def _start_api(self) -> None:
         if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:

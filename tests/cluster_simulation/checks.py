@@ -84,5 +84,5 @@ def _no_leftovers(fleet: Fleet) -> None:
 
 def _replicas_agree(fleet: Fleet) -> None:
     for machine in fleet.machines.values():
-        if machine.up and machine.table.tasks != fleet.truth.tasks:
+        if machine.up and machine.state.tasks != fleet.truth.tasks:
             raise fleet.broken(f"{machine.id} has a different state")

@@ -147,7 +147,7 @@ ASKED: dict[str, Asked] = {"canceled": {TASK: Cancel}, "removed": {TASK: Remove}
 
 
 def outcome(stage: Stage) -> str:
-    """Return the outcome as it appears in the table."""
+    """Return the outcome as it appears in the state."""
     row = stage.fleet.truth.tasks.get(TASK)
     if row is None:
         return "gone"

@@ -158,7 +158,7 @@ class Machine(NodeModel):
 
     def catch_up(self, index: int) -> None:
         while self.applied < index:
-            apply(self.table, self.fleet.log[self.applied])
+            apply(self.state, self.fleet.log[self.applied])
             self.applied += 1
 
     @property
@@ -177,7 +177,7 @@ class Machine(NodeModel):
             return
         if not self.ready:
             return
-        free, min_free = self.disk_free, self.table.settings.min_free
+        free, min_free = self.disk_free, self.state.settings.min_free
         self.full = free < (min_free if self.full else min_free // 2)
         for gid, running in self.aria2.items():
             self.set_download(
@@ -288,7 +288,7 @@ class Machine(NodeModel):
                 self._receive(task_id, coming, ms)
 
     def _download(self, ms: int) -> None:
-        slots = self.table.settings.slots_of(self.table.members[self.id]) if self.id in self.table.members else 1
+        slots = self.state.settings.slots_of(self.state.members[self.id]) if self.id in self.state.members else 1
         going = [gid for gid, running in self.aria2.items() if running.status in ("active", "waiting")][:slots]
         share = self.uplink * ms // 1000 // max(1, len(going))
         for gid in going:
@@ -320,7 +320,7 @@ class Machine(NodeModel):
                 running.status, data.control = "complete", False
 
     def _receive(self, task_id: str, coming: Coming, ms: int) -> None:
-        row = self.table.tasks.get(task_id)
+        row = self.state.tasks.get(task_id)
         source = self.fleet.machines.get(row.data_node) if row and row.data_node else None
         if source is None or not self.fleet.linked(self, source):
             if self.fleet.now - coming.last_contact > HANDOFF_TIMEOUT_MS:
@@ -329,7 +329,7 @@ class Machine(NodeModel):
         coming.last_contact = self.fleet.now
         there = source.data.get(task_id)
         if coming.total is None:
-            known = source.table.tasks.get(task_id)
+            known = source.state.tasks.get(task_id)
             if known is None or known.attempt < self.transfers[task_id].attempt or task_id in source.aria2:
                 return
             if "arrive" in self.gates:
@@ -368,7 +368,7 @@ class Machine(NodeModel):
             disk_free=self.disk_free,
             disk_total=self.disk,
             aria2_version="1.37.0",
-            evacuate=self.full or self.disk_free < self.table.settings.min_free,
+            evacuate=self.full or self.disk_free < self.state.settings.min_free,
             peak_speed=self.uplink,
             tasks={
                 gid: Progress(

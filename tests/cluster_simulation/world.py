@@ -238,7 +238,7 @@ class Fleet:
                 return
             leader.catch_up(len(self.log))
             now = self.now + leader.skew
-            commands = decisions.decide(leader.table, self._views(leader), now, node_timeout=NODE_TIMEOUT)
+            commands = decisions.decide(leader.state, self._views(leader), now, node_timeout=NODE_TIMEOUT)
             if not commands:
                 return
             self._check_decision(leader, commands, now)
@@ -246,7 +246,7 @@ class Fleet:
                 return
 
     def _views(self, leader: Machine) -> list[NodeView]:
-        return [self._view(leader, member) for member in leader.table.members.values()]
+        return [self._view(leader, member) for member in leader.state.members.values()]
 
     def _view(self, leader: Machine, member: Member) -> NodeView:
         report, at = leader.last_contact.get(member.id, (None, None))
@@ -297,7 +297,7 @@ class Fleet:
             raise self.broken(f"{row.node} does not meet the task's requirements", row.id)
 
     def _check_decision(self, leader: Machine, commands: list[Command], now: int) -> None:
-        table, views = leader.table, {view.member.id: view for view in self._views(leader)}
+        state, views = leader.state, {view.member.id: view for view in self._views(leader)}
         opened: dict[str, int] = {}
         loads: dict[str, int] = {}
         bulks: dict[str, int] = {}
@@ -305,26 +305,26 @@ class Fleet:
             if not isinstance(command, Assign | Move):
                 continue
             view = views[command.node]
-            loads[command.node] = loads.get(command.node, table.load_of(command.node)) + 1
-            size = table.tasks[command.task].size
-            bulks[command.node] = bulks.get(command.node, _coming(table, view)) + size
+            loads[command.node] = loads.get(command.node, state.load_of(command.node)) + 1
+            size = state.tasks[command.task].size
+            bulks[command.node] = bulks.get(command.node, _coming(state, view)) + size
             soon = max(placement.DEFAULT_SPEED, view.report.peak_speed if view.report else 0) * placement.PREFETCH_S
             quick = size > 0 and bulks[command.node] <= soon
             extra = placement.MAX_PREFETCH_TASKS if quick else placement.PREFETCH_TASKS
-            behind = sum(overtakes(table.tasks[command.task], idle) for idle in table.idle_at(command.node))
+            behind = sum(overtakes(state.tasks[command.task], idle) for idle in state.idle_at(command.node))
             if behind and isinstance(command, Assign):
                 extra = max(extra, behind + decisions.OVERTAKING_TASKS)
-            if loads[command.node] > table.settings.slots_of(view.member) + extra:
+            if loads[command.node] > state.settings.slots_of(view.member) + extra:
                 raise self.broken(f"{command.node} gets too many tasks", command.task)
             if view.member.drain_until is not None or not view.online:
                 raise self.broken(f"{command.node} accepts no tasks now", command.task)
             if isinstance(command, Move):
                 continue
-            for origin in origins_of(table.tasks[command.task].spec):
-                if (hold := table.holds.get(origin)) and hold.until > now:
+            for origin in origins_of(state.tasks[command.task].spec):
+                if (hold := state.holds.get(origin)) and hold.until > now:
                     raise self.broken(f"{origin} is on hold", command.task)
-                opened[origin] = opened.get(origin, table.connections_to(origin)) + (command.connections or 8)
-                limit = table.settings.limit_of(origin)
+                opened[origin] = opened.get(origin, state.connections_to(origin)) + (command.connections or 8)
+                limit = state.settings.limit_of(origin)
                 if limit and opened[origin] > limit:
                     raise self.broken(f"{origin} is used with {opened[origin]} connections", command.task)
 
@@ -333,7 +333,7 @@ class Fleet:
         row = self.truth.tasks.get(action.task_id)
         if row is not None and machine.holds_bytes_of(row):
             raise self.broken(f"{machine.id} discards data that is still needed", action.task_id)
-        known, receipt = machine.table.tasks.get(action.task_id), machine.staged[action.task_id].receipt
+        known, receipt = machine.state.tasks.get(action.task_id), machine.staged[action.task_id].receipt
         over = known is None or known.state in (TaskState.COMPLETED, TaskState.CANCELED)
         if not over and receipt is not None:
             raise self.broken(f"{machine.id} ignores that it has the whole file", action.task_id)
@@ -409,11 +409,11 @@ def _tasks_of(proposal: Proposal) -> list[str]:
 __all__ = ["STORMY", "Broken", "FaultRates", "Fleet"]
 
 
-def _coming(table: ClusterState, view: NodeView) -> int:
+def _coming(state: ClusterState, view: NodeView) -> int:
     """Return the bytes that the node still has to download, according to its report."""
     known = view.report.tasks if view.report else {}
     return sum(
         row.size
         - min(row.size, known[row.id].completed if row.id in known and known[row.id].attempt == row.attempt else 0)
-        for row in table.assigned_to(view.member.id)
+        for row in state.assigned_to(view.member.id)
     )

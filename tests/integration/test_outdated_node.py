@@ -1,4 +1,4 @@
-"""A node that is behind decides nothing with its old table."""
+"""A node that is behind decides nothing with its old state."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -31,7 +31,7 @@ async def rpc(node: Node, method: str, *params: Any) -> Answer:
     return await node.post("/jsonrpc", {"id": 1, "method": f"aria2.{method}", "params": params})
 
 
-async def test_starting_node_decides_with_the_current_table(tmp_path: Path) -> None:
+async def test_starting_node_decides_with_the_current_state(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path) as cluster, origin.serving() as server:
         one, _, late = cluster.nodes
         await late.kill()

@@ -245,7 +245,7 @@ class Author:
         self.now = START
         self.written: list[Proposal] = []
 
-    def write(self, step: Step, table: ClusterState) -> Proposal:
+    def write(self, step: Step, state: ClusterState) -> Proposal:
         self.now = max(0, self.now + step.jump)
         name = f"p{len(self.written)}"
         if step.again is not None and step.again <= len(self.written):
@@ -253,16 +253,16 @@ class Author:
             if not step.stolen:
                 return earlier
             name = earlier.id
-        commands = tuple(command(intent, table) for intent in step.intents)
+        commands = tuple(command(intent, state) for intent in step.intents)
         requested_by = "somebody" if len(commands) == 1 else ""
         proposal = Proposal(id=name, at=self.now, node="a", requested_by=requested_by, commands=commands)
         self.written.append(proposal)
         return proposal
 
 
-def command(intent: Intent, table: ClusterState) -> Command:
+def command(intent: Intent, state: ClusterState) -> Command:
     """Build the command from this state. All commands of a proposal see the state before the proposal."""
-    row = table.tasks.get(intent.task)
+    row = state.tasks.get(intent.task)
     attempt = (row.attempt if row else 0) + intent.offset
     task = intent.task
     action = intent.action
@@ -277,8 +277,8 @@ def command(intent: Intent, table: ClusterState) -> Command:
         case "measure":
             return SetFileInfo(task, intent.size, intent.validator)
         case "assign" | "move":
-            unknown = intent.action == "next" and intent.node not in table.members
-            node = next(iter(table.members), intent.node) if unknown else intent.node
+            unknown = intent.action == "next" and intent.node not in state.members
+            node = next(iter(state.members), intent.node) if unknown else intent.node
             connections = max(0, intent.offset)
             if action == "assign":
                 return Assign(task, attempt + 1, node, "because", connections, intent.fetch)

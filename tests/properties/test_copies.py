@@ -17,7 +17,7 @@ STEPS = st.lists(st.tuples(st.sampled_from(EVENTS), st.sampled_from(NODES)), min
 def run(model: DeliveryModel, steps: list[tuple[str, str]], in_flight: list[Command]) -> None:
     """Decisions and reports reach the log late and out of order."""
     for event, node in steps:
-        exists = "t" in model.table.tasks
+        exists = "t" in model.state.tasks
         match event:
             case "decide":
                 in_flight += model.decide()
@@ -36,7 +36,7 @@ def run(model: DeliveryModel, steps: list[tuple[str, str]], in_flight: list[Comm
             case "copy" | "move" if exists:
                 model.apply(model.new_copy(node, move=event == "move"))
             case "restart":
-                model.table = snapshot.restore(snapshot.parts(snapshot.take(model.table)))
+                model.state = snapshot.restore(snapshot.parts(snapshot.take(model.state)))
         if exists:
             known = locations_of(model.task)
             assert known
@@ -80,4 +80,4 @@ def test_deleted_files_stay_deleted(
     model.apply(Remove("t", data=True))
     run(model, after, in_flight)
     heal(model, in_flight)
-    assert (model.stored_on(), model.table.tasks) == ("", {})
+    assert (model.stored_on(), model.state.tasks) == ("", {})

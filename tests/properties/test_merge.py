@@ -20,15 +20,15 @@ from .test_state_machine import run, through_a_snapshot
 
 def apart(common: list[Step], *own: list[Step]) -> list[ClusterState]:
     """States of clusters that share a history and then diverge."""
-    tables, shared = [], run(common).table
+    states, shared = [], run(common).state
     for number, steps in enumerate(own):
-        table, author = through_a_snapshot(shared), Author()
+        state, author = through_a_snapshot(shared), Author()
         author.now = START + 10**8
         for step in steps:
-            proposal = author.write(step, table)
-            apply(table, msgspec.structs.replace(proposal, id=f"{number}-{proposal.id}"))
-        tables.append(table)
-    return tables
+            proposal = author.write(step, state)
+            apply(state, msgspec.structs.replace(proposal, id=f"{number}-{proposal.id}"))
+        states.append(state)
+    return states
 
 
 def bring(into: ClusterState, pending_import: ClusterState, name: str) -> None:
@@ -36,8 +36,8 @@ def bring(into: ClusterState, pending_import: ClusterState, name: str) -> None:
     check(into)
 
 
-def rows(table: ClusterState) -> dict[str, Task]:
-    return {row.id: msgspec.structs.replace(row, seq=0) for row in table.tasks.values()}
+def rows(state: ClusterState) -> dict[str, Task]:
+    return {row.id: msgspec.structs.replace(row, seq=0) for row in state.tasks.values()}
 
 
 three = st.tuples(histories, histories, histories)
@@ -47,12 +47,12 @@ three = st.tuples(histories, histories, histories)
 @given(histories, three)
 @settings(max_examples=100)
 def test_merge_order_does_not_matter(common: list[Step], own: tuple[list[Step], ...]) -> None:
-    outcomes, tables = [], apart(common, *own)
+    outcomes, states = [], apart(common, *own)
     for order in permutations(range(3)):
         into = ClusterState()
         for number in order:
-            bring(into, tables[number], f"c{number}")
-            bring(into, tables[number], f"c{number} again")
+            bring(into, states[number], f"c{number}")
+            bring(into, states[number], f"c{number} again")
         merged_clusters = {name for name in into.merged_clusters if "again" not in name}
         outcomes.append((rows(into), set(into.members), set(into.removed_ids), merged_clusters))
     assert all(outcome == outcomes[0] for outcome in outcomes)
@@ -65,8 +65,8 @@ def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list
     kept = dict(into.tasks)
     for number, other in enumerate(others):
         bring(into, other, f"c{number}")
-    for table in (into, *others):
-        for row in table.tasks.values():
+    for state in (into, *others):
+        for row in state.tasks.values():
             assert row.id in into.tasks or row.id in into.removed_ids
     for row in (row for row in kept.values() if row.id in into.tasks):
         assert into.tasks[row.id].seq == row.seq  # existing tasks keep their position
@@ -76,7 +76,7 @@ def test_merge_keeps_every_task_exactly_once(common: list[Step], own: tuple[list
 @given(histories, three)
 def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step], ...]) -> None:
     into, *others = apart(common, *own)
-    done = {row.id for table in (into, *others) for row in table.tasks.values() if row.state is TaskState.COMPLETED}
+    done = {row.id for state in (into, *others) for row in state.tasks.values() if row.state is TaskState.COMPLETED}
     for number, other in enumerate(others):
         bring(into, other, f"c{number}")
     assert all(into.tasks[task_id].state is TaskState.COMPLETED for task_id in done - into.removed_ids.keys())
@@ -85,7 +85,7 @@ def test_completed_task_stays_completed(common: list[Step], own: tuple[list[Step
 @pytest.mark.slow
 @given(histories, three)
 def test_merging_two_tasks_is_commutative(common: list[Step], own: tuple[list[Step], ...]) -> None:
-    first, second, third = (rows(table) for table in apart(common, *own))
+    first, second, third = (rows(state) for state in apart(common, *own))
     for task_id in first.keys() & second.keys() & third.keys():
         a, b, c = first[task_id], second[task_id], third[task_id]
         assert resolve_conflict(a, b) == resolve_conflict(b, a)

@@ -43,9 +43,9 @@ def test_odd_tasks_give_the_same_state_on_every_python(
 
 
 def test_incremental_index_equals_rebuilt_index(log: list[bytes]) -> None:
-    table = ClusterState()
+    state = ClusterState()
     for entry in log:
-        apply(table, log_codec.decode_proposal(entry))
-    assert len(table.tasks) > TASKS / 2
-    again = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
-    assert derived(again) == derived(table)
+        apply(state, log_codec.decode_proposal(entry))
+    assert len(state.tasks) > TASKS / 2
+    again = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
+    assert derived(again) == derived(state)

@@ -139,7 +139,7 @@ def test_no_task_starves(arrivals: list[tuple[Priority, int]]) -> None:
 
     So is a later task of equal priority, as far as the clocks agree.
     """
-    table, now, latest = ClusterState(), 0, 0
+    state, now, latest = ClusterState(), 0, 0
     came: dict[str, tuple[Priority, int]] = {}
     for number, (priority, jump) in enumerate(arrivals):
         now = max(0, now + jump, latest - AGE_MS)  # clocks differ; a larger step back counts as a corrected clock
@@ -147,8 +147,8 @@ def test_no_task_starves(arrivals: list[tuple[Priority, int]]) -> None:
         task = f"t{number}"
         came[task] = (priority, latest)
         submit = Submit(task, TaskSpec(urls=("http://one/f",), priority=priority))
-        apply(table, Proposal(id=task, at=now, node="a", commands=(submit,)))
-    order = [place.task_id for place in table.queue.walk(now)]
+        apply(state, Proposal(id=task, at=now, node="a", commands=(submit,)))
+    order = [place.task_id for place in state.queue.walk(now)]
     node_name_of = {task: place for place, task in enumerate(order)}
     assert node_name_of.keys() == came.keys()
     for number, (task, (priority, at)) in enumerate(came.items()):

@@ -80,8 +80,8 @@ class World:
     """The cluster state and this node. The other node is either flawless or unresponsive."""
 
     def __init__(self) -> None:
-        self.table = ClusterState()
-        self.node = NodeModel(ME, self.table)
+        self.state = ClusterState()
+        self.node = NodeModel(ME, self.state)
         self._proposals = 0
         for name in (ME, OTHER):
             self.propose(
@@ -90,7 +90,7 @@ class World:
 
     def propose(self, *commands: Command) -> None:
         self._proposals += 1
-        apply(self.table, Proposal(id=str(self._proposals), at=self._proposals, node=ME, commands=commands))
+        apply(self.state, Proposal(id=str(self._proposals), at=self._proposals, node=ME, commands=commands))
 
     def round(self) -> bool:
         """Run one plan and report the results. Return False if there was nothing to do."""
@@ -101,7 +101,7 @@ class World:
         return bool(actions)
 
     def happen(self, event: Event) -> None:
-        task = self.table.tasks.get(event.task)
+        task = self.state.tasks.get(event.task)
         match event.what:
             case "round":
                 self.round()
@@ -178,8 +178,8 @@ class World:
 
     def judge(self) -> None:
         """Check that aria2 runs exactly the desired tasks and that no unneeded files remain."""
-        node, tasks = self.node, self.table.tasks
-        own = {task.id: task.attempt for task in self.table.assigned_to(ME)}
+        node, tasks = self.node, self.state.tasks
+        own = {task.id: task.attempt for task in self.state.assigned_to(ME)}
         assert node.downloads.keys() == own.keys()
         assert node.attempts == own
         assert all(tasks[task_id].state is TaskState.DOWNLOADING for task_id in own)
@@ -287,9 +287,9 @@ def lead_to(world: World, task: str, row: str) -> None:
     if row in ("downloading", "paused", "elsewhere"):
         world.propose(Start(task, 2))
     if row in ("completed", "completed-elsewhere"):
-        world.propose(complete(world.table.tasks[task]))
+        world.propose(complete(world.state.tasks[task]))
     elif row == "failed":
-        failed = ReportFailed(world.table.tasks[task], Download(gid=task, status="error", error_code=3))
+        failed = ReportFailed(world.state.tasks[task], Download(gid=task, status="error", error_code=3))
         changes = world.node.perform(failed)
         assert changes is not None
         world.propose(changes)
@@ -310,7 +310,7 @@ def test_model_publishes_reports_and_finishes() -> None:
         world.node.set_download("t0", Download(gid="t0", status="complete", completed=7))
     assert ReportStarted not in seen or seen.index(ReportStarted) < seen.index(PublishFiles)
     assert PublishFiles in seen and ReportCompleted not in seen
-    assert world.table.tasks["t0"].state is TaskState.COMPLETED
+    assert world.state.tasks["t0"].state is TaskState.COMPLETED
     assert world.node.downloads == {} and world.node.staged == {} and "t0" in world.node.published
 
 
@@ -323,13 +323,13 @@ def test_model_hands_off_partial_data() -> None:
     world.node.transfer_ends("t0")
     assert [type(action) for action in world.node.plan()] == [ReportTransferred]
     world.settle()
-    assert world.table.tasks["t0"].data_node == ME
+    assert world.state.tasks["t0"].data_node == ME
     world.judge()
     world.propose(Move("t0", 3, OTHER, "", transfer=True))
     world.settle()
     world.judge()
     assert "t0" in world.node.staged, "another node is fetching the data"
-    world.propose(took(world.table.tasks["t0"]))
+    world.propose(took(world.state.tasks["t0"]))
     world.settle()
     world.judge()
     assert "t0" not in world.node.staged

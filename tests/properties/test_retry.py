@@ -28,7 +28,7 @@ FAILURES = st.one_of(
 @example(story=[(8, ""), (22, BUSY)], jitter=0.5)
 @given(story=st.lists(FAILURES, min_size=1, max_size=4), jitter=st.sampled_from([0.0, 0.5, 0.99]))
 def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: float) -> None:
-    table, now, begun = ClusterState(), 1_000, list[int]()
+    state, now, begun = ClusterState(), 1_000, list[int]()
     members = [Member(id=node, name=node, address="x", port=1, raft_address="x:2") for node in NODES]
     crew = [
         NodeView(member=m, report=StatusReport(node=m.id, disk_free=10**12), silent_for=0.0, online=True)
@@ -36,19 +36,19 @@ def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: 
     ]
 
     def report(*commands: Command) -> None:
-        apply(table, Proposal(id=str(len(table.recent_proposals)), at=now, node="a", commands=commands))
+        apply(state, Proposal(id=str(len(state.recent_proposals)), at=now, node="a", commands=commands))
 
     report(*map(Register, members), Submit("t", TaskSpec(urls=("http://one/f",))))
-    while table.tasks["t"].state is TaskState.PENDING and now < 3 * MAX_OUTAGE_MS:
-        commands = decide(table, crew, now, node_timeout=20)
+    while state.tasks["t"].state is TaskState.PENDING and now < 3 * MAX_OUTAGE_MS:
+        commands = decide(state, crew, now, node_timeout=20)
         report(*commands)
         for command in commands:
             assert isinstance(command, Assign)
             code, message = story[len(begun) % len(story)]
             begun.append(now)
             report(Fail("t", command.attempt, cause(code, message).kind, code, message, jitter))
-        holds = [hold.until for hold in table.holds.values()]
-        holds += [outage.until for outages in table.outages.values() for outage in outages.values()]
-        now = min((due for due in (*holds, table.tasks["t"].not_before) if due > now), default=now + 60_000)
-    assert table.tasks["t"].state is TaskState.FAILED
+        holds = [hold.until for hold in state.holds.values()]
+        holds += [outage.until for outages in state.outages.values() for outage in outages.values()]
+        now = min((due for due in (*holds, state.tasks["t"].not_before) if due > now), default=now + 60_000)
+    assert state.tasks["t"].state is TaskState.FAILED
     assert max(sum(at <= other < at + HOUR_MS for other in begun) for at in begun) <= MOST_IN_AN_HOUR

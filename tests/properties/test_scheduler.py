@@ -41,11 +41,11 @@ GB = 10**9
 GRAIN = 8 * 1024 * 1024
 
 
-def reports(table: ClusterState, member: Member) -> st.SearchStrategy[StatusReport]:
-    own = [task.id for task in table.assigned_to(member.id)]
+def reports(state: ClusterState, member: Member) -> st.SearchStrategy[StatusReport]:
+    own = [task.id for task in state.assigned_to(member.id)]
     progress = st.builds(
         Progress,
-        attempt=st.sampled_from([table.tasks[task].attempt for task in own] or [0]),
+        attempt=st.sampled_from([state.tasks[task].attempt for task in own] or [0]),
         completed=st.sampled_from([0, GB]),
         total=st.sampled_from([0, GB]),
         speed=st.sampled_from([0, GB]),
@@ -63,11 +63,11 @@ def reports(table: ClusterState, member: Member) -> st.SearchStrategy[StatusRepo
     )
 
 
-def views_of(table: ClusterState) -> st.SearchStrategy[list[NodeView]]:
+def views_of(state: ClusterState) -> st.SearchStrategy[list[NodeView]]:
     """The leader's views of the members, possibly inconsistent or missing."""
 
     def view(member: Member) -> st.SearchStrategy[NodeView | None]:
-        report = reports(table, member)
+        report = reports(state, member)
         fine = st.builds(NodeView, member=st.just(member), report=report, silent_for=st.just(0.2), online=st.just(True))
         odd = st.builds(
             NodeView,
@@ -78,7 +78,7 @@ def views_of(table: ClusterState) -> st.SearchStrategy[list[NodeView]]:
         )
         return st.one_of(fine, fine, fine, odd, st.none())
 
-    return st.tuples(*(view(member) for member in table.members.values())).map(
+    return st.tuples(*(view(member) for member in state.members.values())).map(
         lambda found: [one for one in found if one is not None]
     )
 
@@ -86,25 +86,25 @@ def views_of(table: ClusterState) -> st.SearchStrategy[list[NodeView]]:
 class Situation:
     """A state after some history, the node views, and the time."""
 
-    def __init__(self, table: ClusterState, views: list[NodeView], now: int) -> None:
-        self.witness = Witness(table)
-        self.table = table
+    def __init__(self, state: ClusterState, views: list[NodeView], now: int) -> None:
+        self.witness = Witness(state)
+        self.state = state
         self.views = {view.member.id: view for view in views}
         self.now = now
         self._step = 0
 
     def __repr__(self) -> str:
-        rows = "\n  ".join(map(str, self.table.tasks.values()))
+        rows = "\n  ".join(map(str, self.state.tasks.values()))
         views = "\n  ".join(map(str, self.views.values()))
-        return f"at {self.now}, {self.table.settings}, {self.table.holds}, rows:\n  {rows}\nviews:\n  {views}"
+        return f"at {self.now}, {self.state.settings}, {self.state.holds}, rows:\n  {rows}\nviews:\n  {views}"
 
     def decide(self) -> list[Command]:
-        return decide(self.table, self.views.values(), self.now, node_timeout=NODE_TIMEOUT)
+        return decide(self.state, self.views.values(), self.now, node_timeout=NODE_TIMEOUT)
 
     def apply(self, commands: list[Command]) -> None:
         self._step += 1
         proposal = Proposal(id=f"decision-{self._step}", at=self.now, node="a", commands=tuple(commands))
-        assert set(self.witness.apply(proposal).outcomes) == {None}, "a decision on the present table is never refused"
+        assert set(self.witness.apply(proposal).outcomes) == {None}, "a decision on the present state is never refused"
 
     def lost(self, node: str) -> bool:
         view = self.views.get(node)
@@ -119,7 +119,7 @@ class Situation:
         report, member = view.report, view.member
         if not view.online or self.lost(node) or report is None or member.witness or member.drain_until is not None:
             return False
-        if report.problem or report.evacuate or report.disk_free < self.table.settings.min_free or self.slots(node) < 1:
+        if report.problem or report.evacuate or report.disk_free < self.state.settings.min_free or self.slots(node) < 1:
             return False
         quick = (
             2 * report.completion_rate
@@ -128,10 +128,10 @@ class Situation:
             if report.completion_rate > 0
             else 0
         )
-        load = self.table.load_of(node)
+        load = self.state.load_of(node)
         if load < self.slots(node) + min(MAX_PREFETCH_TASKS, PREFETCH_TASKS + int(quick)):
             return True
-        behind = sum(overtakes(task, idle) for idle in self.table.idle_at(node)) if task and not task.assigned_to else 0
+        behind = sum(overtakes(task, idle) for idle in self.state.idle_at(node)) if task and not task.assigned_to else 0
         if behind and load - behind < self.slots(node) + min(MAX_PREFETCH_TASKS, OVERTAKING_TASKS + int(quick)):
             return True
         if task is None or not task.size or load >= self.slots(node) + MAX_PREFETCH_TASKS:
@@ -139,10 +139,10 @@ class Situation:
         return task.size + self.promised(node) <= 2 * max(5_000_000, report.peak_speed)
 
     def has_slot(self, node: str) -> bool:
-        return self.table.load_of(node) < self.slots(node)
+        return self.state.load_of(node) < self.slots(node)
 
     def slots(self, node: str) -> int:
-        member, policy = self.views[node].member, self.table.settings
+        member, policy = self.views[node].member, self.state.settings
         chosen = [slots for slots in (member.limits.slots, policy.slots) if slots is not None and not member.witness]
         return [*chosen, member.slots][0]
 
@@ -155,10 +155,10 @@ class Situation:
         """Return the node's unreserved disk space in bytes, ignoring data already downloaded."""
         report = self.views[node].report
         assert report
-        return report.disk_free - self.promised(node) - self.table.settings.min_free
+        return report.disk_free - self.promised(node) - self.state.settings.min_free
 
     def promised(self, node: str) -> int:
-        return sum(task.size for task in self.table.tasks.values() if task.assigned_to == node)
+        return sum(task.size for task in self.state.tasks.values() if task.assigned_to == node)
 
     def surely_fits(self, node: str, task: Task) -> bool:
         """Return whether the task fits, including the safety margin."""
@@ -167,14 +167,14 @@ class Situation:
     def connections(self, origin: str) -> int:
         return sum(
             task.connections or wanted_connections(task.spec)
-            for task in self.table.tasks.values()
+            for task in self.state.tasks.values()
             if task.assigned_to and origin in origins_of(task.spec)
         )
 
     def may_ask(self, task: Task) -> bool:
         for origin in origins_of(task.spec):
-            limit = self.table.settings.limit_of(origin)
-            hold = self.table.holds.get(origin)
+            limit = self.state.settings.limit_of(origin)
+            hold = self.state.holds.get(origin)
             if (hold and hold.until > self.now) or (limit and self.connections(origin) >= limit):
                 return False
         return True
@@ -187,7 +187,7 @@ class Situation:
         """Return the tasks that could start if a node were free."""
         return (
             t
-            for t in self.table.tasks.values()
+            for t in self.state.tasks.values()
             if t.state is TaskState.PENDING
             and t.not_before <= self.now
             and self.may_ask(t)
@@ -200,7 +200,7 @@ class Situation:
     def settle(self) -> list[Command]:
         """Decide and apply until nothing changes, checking one command at a time."""
         decided: list[Command] = []
-        for _ in range(4 * len(self.table.tasks) + 4):
+        for _ in range(4 * len(self.state.tasks) + 4):
             commands = self.decide()
             if not commands:
                 return decided
@@ -213,7 +213,7 @@ class Situation:
 
     def judge(self, one: Command) -> None:
         assert isinstance(one, Release | Assign | Move)
-        task = self.table.tasks[one.task]
+        task = self.state.tasks[one.task]
         if isinstance(one, Release):
             self._judge_release(task)
             return
@@ -232,7 +232,7 @@ class Situation:
     def _judge_release(self, task: Task) -> None:
         assert task.assigned_to is not None
         if not self.lost(task.assigned_to):
-            holds = [self.table.holds[origin] for origin in origins_of(task.spec) if origin in self.table.holds]
+            holds = [self.state.holds[origin] for origin in origins_of(task.spec) if origin in self.state.holds]
             assert task.state is TaskState.QUEUED, "taken from a node that is not lost"
             assert any(hold.until > self.now + LONG_HOLD_MS for hold in holds), "released without a reason"
 
@@ -240,7 +240,7 @@ class Situation:
         assert task.not_before <= self.now, "before its time"
         assert self.may_ask(task), "its origin is on hold"
         for origin in origins_of(task.spec):
-            if limit := self.table.settings.limit_of(origin):
+            if limit := self.state.settings.limit_of(origin):
                 assert 0 < one.connections <= limit - self.connections(origin), "more connections than are left"
         better = [
             o.id
@@ -269,16 +269,16 @@ class Situation:
 @st.composite
 def situations(draw: st.DrawFn) -> Situation:
     history: list[Step] = draw(histories)
-    table, author = ClusterState(), Author()
+    state, author = ClusterState(), Author()
     crew: list[Member] = draw(st.lists(members, max_size=5))
     crowd = draw(st.integers(0, 30))
     wanted = draw(st.lists(specs, min_size=1, max_size=4))
     more = (Submit(f"more{n}", wanted[n % len(wanted)]) for n in range(crowd))
     policy = UpdateSettings(draw(st.sampled_from(POLICIES)))
-    apply(table, Proposal(id="crew", at=0, node="a", commands=(*map(Register, crew), policy, *more)))
+    apply(state, Proposal(id="crew", at=0, node="a", commands=(*map(Register, crew), policy, *more)))
     for step in history:
-        apply(table, author.write(step, table))
-    return Situation(table, draw(views_of(table)), author.now)
+        apply(state, author.write(step, state))
+    return Situation(state, draw(views_of(state)), author.now)
 
 
 @pytest.mark.slow
@@ -287,8 +287,8 @@ def situations(draw: st.DrawFn) -> Situation:
 def test_scheduling_converges_and_skips_no_task(situation: Situation) -> None:
     decided = situation.settle()
     assert situation.decide() == []
-    table = situation.table
-    for task in table.tasks.values():
+    state = situation.state
+    for task in state.tasks.values():
         if task.assigned_to is not None:
             assert not situation.lost(task.assigned_to), "a lost node kept a task"
     for task in situation.ready():
@@ -309,10 +309,10 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
         situation.apply(commands)
     if any(view.online and situation.lost(node) for node, view in situation.views.items()):
         return
-    crew = candidates(situation.table, situation.views.values())
-    for task in situation.table.tasks.values():
+    crew = candidates(situation.state, situation.views.values())
+    for task in situation.state.tasks.values():
         if task.state is TaskState.PENDING:
-            why = explain(task, crew, situation.now, held=origin_wait_reason(situation.table, task, situation.now))
+            why = explain(task, crew, situation.now, held=origin_wait_reason(situation.state, task, situation.now))
             assert to_text(why).endswith(".")
             assert to_text(why) != "Waiting for the scheduler."
 
@@ -320,21 +320,21 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
 @pytest.mark.slow
 @given(situations())
 def test_batch_decision_places_as_many_tasks_as_single_steps(situation: Situation) -> None:
-    other = Situation(restore(parts(take(situation.table))), list(situation.views.values()), situation.now)
+    other = Situation(restore(parts(take(situation.state))), list(situation.views.values()), situation.now)
     situation.settle()
     while commands := other.decide():
         other.apply(commands)
-    left = [len(one.table.by_state[TaskState.PENDING]) for one in (situation, other)]
+    left = [len(one.state.by_state[TaskState.PENDING]) for one in (situation, other)]
     assert left[0] == left[1]
 
 
 @given(situations())
 def test_deciding_does_not_change_the_state(situation: Situation) -> None:
-    before = dict(situation.table.tasks)
+    before = dict(situation.state.tasks)
     assert situation.decide() == situation.decide()
-    assert situation.table.tasks == before
-    if situation.table.settings.strategy is not Strategy.ROUND_ROBIN:  # each copy has its own round-robin position
-        restored = Situation(restore(parts(take(situation.table))), list(situation.views.values()), situation.now)
+    assert situation.state.tasks == before
+    if situation.state.settings.strategy is not Strategy.ROUND_ROBIN:  # each copy has its own round-robin position
+        restored = Situation(restore(parts(take(situation.state))), list(situation.views.values()), situation.now)
         assert restored.decide() == situation.decide()
 
 
@@ -353,59 +353,59 @@ def test_scheduling_survives_a_clock_that_goes_back(situation: Situation, back: 
 @settings(max_examples=30)
 def test_no_task_starves(crowd: list[Priority], slots: int) -> None:
     """A low-priority task competes with a new task every minute. After 90 minutes (three priority steps), none overtakes it."""
-    table = ClusterState()
+    state = ClusterState()
     member = Member(id="a", name="name-a", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=slots)
     view = NodeView(member=member, report=GOOD, silent_for=0.1, online=True)
     low = TaskSpec(urls=SPEC.urls, priority=Priority.LOW)
     filler = (Submit(f"filler{n}", SPEC) for n in range(slots + PREFETCH_TASKS))
-    apply(table, Proposal(id="start", at=1, node="a", commands=(Register(member), *filler)))
+    apply(state, Proposal(id="start", at=1, node="a", commands=(Register(member), *filler)))
     for minute in range(100 * 2):
         now = 1 + minute * 60_000
         text: list[Command] = [Submit(f"t{minute}", TaskSpec(urls=SPEC.urls, priority=crowd[minute % len(crowd)]))]
         if minute == 1:
             text.append(Submit("low", low))
-        if running := next(table.assigned_to("a"), None):
+        if running := next(state.assigned_to("a"), None):
             text.append(Complete(running.id, running.attempt, Result(total_bytes=1, file_count=1)))
-        apply(table, Proposal(id=f"m{minute}", at=now, node="a", commands=tuple(text)))
-        while commands := decide(table, [view], now, node_timeout=NODE_TIMEOUT):
+        apply(state, Proposal(id=f"m{minute}", at=now, node="a", commands=tuple(text)))
+        while commands := decide(state, [view], now, node_timeout=NODE_TIMEOUT):
             apply(
-                table,
-                Proposal(id=f"d{minute}-{len(table.recent_proposals)}", at=now, node="a", commands=tuple(commands)),
+                state,
+                Proposal(id=f"d{minute}-{len(state.recent_proposals)}", at=now, node="a", commands=tuple(commands)),
             )
-    assert table.tasks["low"].state is TaskState.COMPLETED
+    assert state.tasks["low"].state is TaskState.COMPLETED
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(1, 20), st.booleans()), max_size=60), st.integers(1, 20))
 @settings(max_examples=100)
 def test_origin_connection_limit_is_never_exceeded(steps: list[tuple[int, int, bool]], limit: int) -> None:
     """Three nodes with four slots each share the limit while tasks start and end in any order."""
-    table = ClusterState()
+    state = ClusterState()
     crew = [
         Member(id=id, name=id, address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=4)
         for id in ("a", "b", "c")
     ]
     policy = ClusterSettings(origin_connections=limit)
-    apply(table, Proposal(id="start", at=1, node="a", commands=(*map(Register, crew), UpdateSettings(policy))))
+    apply(state, Proposal(id="start", at=1, node="a", commands=(*map(Register, crew), UpdateSettings(policy))))
     views = [NodeView(member=one, report=GOOD, silent_for=0.1, online=True) for one in crew]
     for number, (which, split, mirrored) in enumerate(steps):
         urls = ("http://one/f", "http://two/f") if mirrored else (("http://one/f", "http://two/f")[which % 2],)
         text: list[Command] = [Submit(f"t{number}", TaskSpec(urls=urls, options={"split": str(split)}))]
-        if which > 2 and (running := [task.id for task in table.tasks.values() if task.assigned_to]):
+        if which > 2 and (running := [task.id for task in state.tasks.values() if task.assigned_to]):
             text.append(Cancel(running[split % len(running)]))
-        apply(table, Proposal(id=f"s{number}", at=number, node="a", commands=tuple(text)))
-        while commands := decide(table, views, number, node_timeout=NODE_TIMEOUT):
+        apply(state, Proposal(id=f"s{number}", at=number, node="a", commands=tuple(text)))
+        while commands := decide(state, views, number, node_timeout=NODE_TIMEOUT):
             apply(
-                table,
-                Proposal(id=f"d{number}-{len(table.recent_proposals)}", at=number, node="a", commands=tuple(commands)),
+                state,
+                Proposal(id=f"d{number}-{len(state.recent_proposals)}", at=number, node="a", commands=tuple(commands)),
             )
         for origin in ("one:80", "two:80"):
             open_now = sum(
-                t.connections for t in table.tasks.values() if t.assigned_to and origin in origins_of(t.spec)
+                t.connections for t in state.tasks.values() if t.assigned_to and origin in origins_of(t.spec)
             )
             assert open_now <= limit
-            pending = [t for t in table.tasks.values() if t.state is TaskState.PENDING]
+            pending = [t for t in state.tasks.values() if t.state is TaskState.PENDING]
             waits = [t for t in pending if origins_of(t.spec) == (origin,)]
-            busy = all(table.load_of(one.id) >= 4 + PREFETCH_TASKS for one in crew)
+            busy = all(state.load_of(one.id) >= 4 + PREFETCH_TASKS for one in crew)
             assert not waits or open_now == limit or busy, "connections are left over"
 
 
@@ -413,11 +413,11 @@ def test_origin_connection_limit_is_never_exceeded(steps: list[tuple[int, int, b
 @settings(max_examples=20)
 def test_large_decision_is_split_into_batches(tasks: int, slots: int) -> None:
     """Full batches first, then the rest, then nothing."""
-    table = ClusterState()
+    state = ClusterState()
     member = Member(id="a", name="name-a", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=slots)
     orders = (Submit(f"{n:016x}", SPEC) for n in range(tasks))
-    apply(table, Proposal(id="orders", at=0, node="a", commands=(Register(member), *orders)))
-    situation = Situation(table, [NodeView(member=member, report=GOOD, silent_for=0.1, online=True)], 1)
+    apply(state, Proposal(id="orders", at=0, node="a", commands=(Register(member), *orders)))
+    situation = Situation(state, [NodeView(member=member, report=GOOD, silent_for=0.1, online=True)], 1)
     sizes = []
     while commands := situation.decide():
         sizes.append(len(commands))
@@ -425,4 +425,4 @@ def test_large_decision_is_split_into_batches(tasks: int, slots: int) -> None:
     given_out = min(tasks, slots + PREFETCH_TASKS)
     whole, rest = divmod(given_out, MAX_COMMANDS)
     assert sizes == [MAX_COMMANDS] * whole + [rest] * bool(rest)
-    assert [table.tasks[t].seq for t in table.by_state[TaskState.QUEUED].values()] == list(range(1, given_out + 1))
+    assert [state.tasks[t].seq for t in state.by_state[TaskState.QUEUED].values()] == list(range(1, given_out + 1))

@@ -25,17 +25,17 @@ def run(history: list[Step]) -> Witness:
     )
     witness.apply(Proposal(id="founding", at=START, node="a", commands=tuple(map(Register, crew))))
     for step in history:
-        witness.apply(author.write(step, witness.table))
+        witness.apply(author.write(step, witness.state))
     return witness
 
 
-def plain(table: ClusterState) -> object:
-    return msgspec.to_builtins(list(snapshot.parts(snapshot.take(table))))
+def plain(state: ClusterState) -> object:
+    return msgspec.to_builtins(list(snapshot.parts(snapshot.take(state))))
 
 
-def through_a_snapshot(table: ClusterState) -> ClusterState:
+def through_a_snapshot(state: ClusterState) -> ClusterState:
     """Return a copy made by encoding and decoding a snapshot."""
-    return log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
+    return log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
 
 
 @pytest.mark.slow
@@ -51,8 +51,8 @@ def test_same_proposals_give_the_same_state(history: list[Step]) -> None:
     other = ClusterState()
     for proposal in first.log:
         apply(other, proposal)
-    assert plain(other) == plain(first.table)
-    assert derived(other) == derived(first.table)
+    assert plain(other) == plain(first.state)
+    assert derived(other) == derived(first.state)
 
 
 @given(histories, st.sets(st.integers(0, 40), max_size=3))
@@ -92,10 +92,10 @@ def test_reading_the_queue_changes_nothing(history: list[Step], looks: set[int])
 @given(histories)
 def test_repeating_the_whole_log_changes_nothing(history: list[Step]) -> None:
     witness = run(history)
-    before = plain(witness.table)
+    before = plain(witness.state)
     for proposal in list(witness.log):
         assert witness.apply(proposal).changes == ()
-    assert plain(witness.table) == before
+    assert plain(witness.state) == before
 
 
 @given(histories)
@@ -108,13 +108,13 @@ def test_superseded_attempt_is_always_refused(history: list[Step]) -> None:
         for command in proposal.commands
         if not isinstance(command, CompleteEarlier)
         and (attempt := getattr(command, "attempt", None)) is not None
-        and (row := witness.table.tasks.get(command.task)) is not None  # type: ignore[union-attr]
+        and (row := witness.state.tasks.get(command.task)) is not None  # type: ignore[union-attr]
         and attempt < row.attempt
     ]
-    before = dict(witness.table.tasks)
+    before = dict(witness.state.tasks)
     applied = witness.apply(Proposal(id="ghosts", at=0, node="b", commands=tuple(old)))
     assert all(isinstance(outcome, Refusal) and outcome.code == "stale_attempt" for outcome in applied.outcomes)
-    assert witness.table.tasks == before
+    assert witness.state.tasks == before
 
 
 @given(histories)

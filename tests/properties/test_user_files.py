@@ -135,7 +135,7 @@ class Node:
     def __init__(self, id: str, root: Path) -> None:
         self.id = id
         self.root = root
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.cut = False
         self.applied = 0
         self.refused: set[str] = set()
@@ -157,8 +157,8 @@ class Node:
             id: found._replace(is_rejected=id in self.refused)
             for id, found in (await self.folders.list_staging()).items()
         }
-        rows, tasks = list(self.table.assigned_to(self.id)), self.table.tasks
-        deletions = self.table.deletions_on(self.id)
+        rows, tasks = list(self.state.assigned_to(self.id)), self.state.tasks
+        deletions = self.state.deletions_on(self.id)
         actions = plan(self.id, rows, self.downloads, self.attempts, staged, tasks, self.transfers, deletions=deletions)
         for action in actions:
             for command in await self.do(action, staged):
@@ -238,7 +238,7 @@ class World:
 
     def report_results(self, node: Node) -> None:
         while not node.cut and node.applied < len(self.log):
-            apply(node.table, self.log[node.applied])
+            apply(node.state, self.log[node.applied])
             node.applied += 1
 
     async def happen(self, event: Event) -> None:

@@ -68,8 +68,8 @@ class Stage:
     """One new cluster. Every proposal goes through a `Witness`, so transcripts also check the invariants."""
 
     def __init__(self) -> None:
-        self.table = ClusterState()
-        self._witness = Witness(self.table)
+        self.state = ClusterState()
+        self._witness = Witness(self.state)
         self._now = 1_000_000
         self._nodes: dict[str, NodeModel] = {}
         self._reports: dict[str, StatusReport] = {}
@@ -98,7 +98,7 @@ class Stage:
         member = Member(
             id=name, name=name, address=address, port=8000, raft_address=f"{address}:8002", slots=slots, tags=tags
         )
-        self._nodes.setdefault(name, NodeModel(name, self.table))
+        self._nodes.setdefault(name, NodeModel(name, self.state))
         self._reconnect([name], {})
         return self._propose(Register(member)) + self._report(words, {"disk": "100GB", **named})
 
@@ -120,7 +120,7 @@ class Stage:
         """Parse `ID:600MB/700MB@10MB`: done, total, and speed per second."""
         task, _, rest = text.partition(":")
         done, total, speed = map(size, re.split("[/@]", rest))
-        return task, Progress(attempt=self.table.tasks[task].attempt, completed=done, total=total, speed=speed)
+        return task, Progress(attempt=self.state.tasks[task].attempt, completed=done, total=total, speed=speed)
 
     def _settings(self, words: Words, named: Named) -> list[str]:
         read: dict[str, object] = {}
@@ -132,7 +132,7 @@ class Stage:
             read["origin_limits"] = {host: int(limit) for host, limit in pairs(named["limits"]).items()}
         if "min_free" in named:
             read["min_free"] = size(named["min_free"])
-        return self._propose(UpdateSettings(msgspec.structs.replace(self.table.settings, **read)))
+        return self._propose(UpdateSettings(msgspec.structs.replace(self.state.settings, **read)))
 
     def _drain(self, words: Words, named: Named) -> list[str]:
         return self._propose(Drain(words[0], self._now + time(named.get("for", "0s"))))
@@ -147,17 +147,17 @@ class Stage:
         """Show the holds and the granted connections of each origin."""
         known = [
             f"{origin}: on hold for {format_wait((hold.until - self._now) / 1000)}, throttled {hold.consecutive_failures} times"
-            for origin, hold in sorted(self.table.holds.items())
+            for origin, hold in sorted(self.state.holds.items())
             if hold.until > self._now
         ]
         known += [
             f"{origin}: {node} cannot reach it, next try in {format_wait((outage.until - self._now) / 1000)}"
-            for origin, outages in sorted(self.table.outages.items())
+            for origin, outages in sorted(self.state.outages.items())
             for node, outage in sorted(outages.items())
             if outage.until > self._now
         ]
-        used = sorted({origin for row in self.table.tasks.values() for origin in origins_of(row.spec)})
-        known += [f"{origin}: {n} connections" for origin in used if (n := self.table.connections_to(origin))]
+        used = sorted({origin for row in self.state.tasks.values() for origin in origins_of(row.spec)})
+        known += [f"{origin}: {n} connections" for origin in used if (n := self.state.connections_to(origin))]
         return known or ["no origin in use"]
 
     def _remove_node(self, words: Words, named: Named) -> list[str]:
@@ -193,7 +193,7 @@ class Stage:
         return []
 
     def _views(self) -> list[NodeView]:
-        return [self._view(member) for member in self.table.members.values()]
+        return [self._view(member) for member in self.state.members.values()]
 
     def _view(self, member: Member) -> NodeView:
         received = self._last_seen.get(member.id)
@@ -233,7 +233,7 @@ class Stage:
         return self._propose(SetFileInfo(words[0], size(named["size"]), named.get("etag", "")))
 
     def _relink(self, words: Words, named: Named) -> list[str]:
-        row = self.table.tasks[words[0]]
+        row = self.state.tasks[words[0]]
         headers = [named["header"]] if "header" in named else None
         try:
             links = task_validation.validate_links(named["url"].split(","), headers, row.spec)
@@ -243,7 +243,7 @@ class Stage:
 
     def _edit(self, words: Words, named: Named) -> list[str]:
         """Change `priority`, `options`, `node`, `out` or `tags`."""
-        row = self.table.tasks[words[0]]
+        row = self.state.tasks[words[0]]
         given: dict[str, object] = {name: named[name] for name in ("node", "out") if name in named}
         given |= {name: pairs(named[name]) for name in ("options", "tags") if name in named}
         if "priority" in named:
@@ -252,28 +252,28 @@ class Stage:
 
     def _history(self, words: Words, named: Named) -> list[str]:
         """Show the latest history entries."""
-        return [to_text(event_message(entry)) for entry in list(self.table.history.entries)[-int(words[0]) :]]
+        return [to_text(event_message(entry)) for entry in list(self.state.history.entries)[-int(words[0]) :]]
 
     def _move(self, words: Words, named: Named) -> list[str]:
-        row = self.table.tasks[words[0]]
+        row = self.state.tasks[words[0]]
         reason = f"{words[1]}: moved by a user"
         return self._propose(
             Move(row.id, row.attempt + 1, words[1], reason, row.connections, transfer="empty" not in words)
         )
 
     def _why(self, words: Words, named: Named) -> list[str]:
-        row = self.table.tasks[words[0]]
-        held = origin_wait_reason(self.table, row, self._now)
-        return [to_text(explain(row, candidates(self.table, self._views()), self._now, held=held))]
+        row = self.state.tasks[words[0]]
+        held = origin_wait_reason(self.state, row, self._now)
+        return [to_text(explain(row, candidates(self.state, self._views()), self._now, held=held))]
 
     def _failures(self, words: Words, named: Named) -> list[str]:
-        row = self.table.tasks[words[0]]
+        row = self.state.tasks[words[0]]
         return [f"attempt {f.attempt} on {f.node} ({f.kind}): {to_text(f.message)}" for f in row.failures] or [
             "no failures"
         ]
 
     def _tasks(self, words: Words, named: Named) -> list[str]:
-        rows = [self.table.tasks[task_id] for task_id in self.table.order.values()]
+        rows = [self.state.tasks[task_id] for task_id in self.state.order.values()]
         return [f"{row.id}: {format_state(row)}" for row in rows] or ["no tasks"]
 
     def _again(self, words: Words, named: Named) -> list[str]:
@@ -283,7 +283,7 @@ class Stage:
 
     def _dispatch(self, words: Words, named: Named) -> list[str]:
         known: list[str] = []
-        while commands := decide(self.table, self._views(), self._now, node_timeout=NODE_TIMEOUT):
+        while commands := decide(self.state, self._views(), self._now, node_timeout=NODE_TIMEOUT):
             known += self._propose(*commands)
         return known or ["nothing to decide"]
 
@@ -304,7 +304,7 @@ class Stage:
             case ["has"]:
                 yield from holds(node)
             case ["report", what, task]:
-                assert "attempt" in named or self.table.tasks[task].node == node.id, f"{task} is not at {node.id}"
+                assert "attempt" in named or self.state.tasks[task].node == node.id, f"{task} is not at {node.id}"
                 for _ in range(int(named.get("times", "1")) - 1):
                     self._propose(self._attempt_report(what, task, named))
                     self._wait(["450s"], {})
@@ -313,7 +313,7 @@ class Stage:
 
     def _attempt_report(self, what: str, task: str, named: Named) -> Command:
         """Report on an attempt (`attempt=`, by default the current one) without using the node model."""
-        row = self.table.tasks[task]
+        row = self.state.tasks[task]
         attempt = int(named.get("attempt", row.attempt))
         match what:
             case "start":
@@ -322,7 +322,7 @@ class Stage:
                 return HandoffDone(task, attempt)
             case "complete":
                 return Complete(task, attempt, result_of(row, size(named.get("size", "700MB"))))
-        model = NodeModel("", self.table)
+        model = NodeModel("", self.state)
         fail = model.perform(
             ReportFailed(row, download(task, "error", named)), jitter=float(named.get("jitter", "0.5"))
         )
@@ -362,8 +362,8 @@ class Stage:
 
     def _hold(self, node: NodeModel) -> None:
         """Mark the tasks whose origin is on hold."""
-        held = {origin for origin, hold in self.table.holds.items() if hold.until > self._now}
-        node.held = {row.id for row in self.table.assigned_to(node.id) if held.intersection(origins_of(row.spec))}
+        held = {origin for origin, hold in self.state.holds.items() if hold.until > self._now}
+        node.held = {row.id for row in self.state.assigned_to(node.id) if held.intersection(origins_of(row.spec))}
 
     def _propose(self, *commands: Command) -> list[str]:
         """Propose the commands. Return the refusals, then the changed tasks."""

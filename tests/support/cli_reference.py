@@ -36,7 +36,7 @@ GLOBAL_OPTIONS = ("--output", "--url", "--debug", "--help")
 def reference() -> str:
     """Return the page."""
     root = build()
-    lines = [HEAD, *_table(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS), AFTER]
+    lines = [HEAD, *_state(parameter for parameter in root.params if _name(parameter) in GLOBAL_OPTIONS), AFTER]
     for name, command in root.commands.items():
         if not command.hidden:
             lines += list(_group(f"ariacluster {name}", getattr(command, "command", command)))
@@ -63,7 +63,7 @@ def _command(path: str, command: Any, level: str) -> Iterator[str]:
     if getattr(command, "add_help_option", True):
         yield "```\n" + " ".join([path, *arguments, *(["[OPTIONS]"] if len(own) > len(arguments) else [])]) + "\n```\n"
     if own:
-        yield from _table(own)
+        yield from _state(own)
         yield ""
     yield from _examples(command)
 
@@ -74,7 +74,7 @@ def _examples(command: Any) -> Iterator[str]:
         yield "```sh\n" + "\n".join(examples) + "\n```\n"
 
 
-def _table(parameters: Any) -> Iterator[str]:
+def _state(parameters: Any) -> Iterator[str]:
     yield "| | |"
     yield "|---|---|"
     for parameter in parameters:

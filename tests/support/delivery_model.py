@@ -20,7 +20,7 @@ class DeliveryModel:
     """Each letter of `nodes` is the id and name of a member. `fields`: more fields of the members."""
 
     def __init__(self, nodes: str, **fields: dict[str, Any]) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.disks: dict[str, set[str]] = {node: set() for node in nodes}
         self.members = {
             node: Member(id=node, name=node, address=node, port=1, raft_address=f"{node}:2", **fields.get(node, {}))
@@ -31,10 +31,10 @@ class DeliveryModel:
 
     @property
     def task(self) -> Task:
-        return self.table.tasks["t"]
+        return self.state.tasks["t"]
 
     def online(self) -> list[str]:
-        return [node for node, member in self.table.members.items() if not (member.lost_since or member.witness)]
+        return [node for node, member in self.state.members.items() if not (member.lost_since or member.witness)]
 
     def stored_on(self) -> str:
         """Return the nodes that have the file, once for each copy."""
@@ -42,9 +42,9 @@ class DeliveryModel:
 
     def apply(self, *commands: Command) -> list[str | None]:
         """Return the code of each refusal."""
-        applied = apply(self.table, Proposal(id=str(next(self._numbers)), at=1, node="a", commands=commands))
+        applied = apply(self.state, Proposal(id=str(next(self._numbers)), at=1, node="a", commands=commands))
         assert not applied.faults
-        full_scan.check(self.table)
+        full_scan.check(self.state)
         return [outcome.code if outcome else None for outcome in applied.outcomes]
 
     def download(self, **fields: Any) -> None:
@@ -55,9 +55,9 @@ class DeliveryModel:
 
     def decide(self) -> list[Command]:
         """Return what the leader would propose."""
-        if "t" not in self.table.tasks:
+        if "t" not in self.state.tasks:
             return []
-        plan = copy_placement.plan(self.table, self.task, dict.fromkeys(self.online(), 10**12))
+        plan = copy_placement.plan(self.state, self.task, dict.fromkeys(self.online(), 10**12))
         return [*plan.cleanup, *(self.new_copy(target.id, automatic=True) for target in plan.copy_to)]
 
     def new_copy(self, node: str, **flags: bool) -> Submit:
@@ -65,11 +65,11 @@ class DeliveryModel:
 
     def work(self, node: str) -> list[Command]:
         """Let a node delete and copy files, and return what it would report."""
-        deleted = list(self.table.deletions_on(node))
+        deleted = list(self.state.deletions_on(node))
         self.disks[node].difference_update(deleted)
         reports: list[Command] = [FilesDeleted(key) for key in deleted]
-        for copy in self.table.copies_of("t"):
-            can_copy = not holders_of(self.task, self.table.members).keys().isdisjoint(self.online())
+        for copy in self.state.copies_of("t"):
+            can_copy = not holders_of(self.task, self.state.members).keys().isdisjoint(self.online())
             if copy.spec.node == node and can_copy and copy.state in (TaskState.PENDING, TaskState.QUEUED):
                 self.apply(Assign(copy.id, 1, node, ""))
                 self.disks[node].add(copy.id)

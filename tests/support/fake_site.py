@@ -146,11 +146,11 @@ class SiteNode(Wiring):
         self._file_list.record({task_id: published})
 
     def task(self, task_id: str) -> Task:
-        return self.replica.table.tasks[task_id]
+        return self.replica.state.tasks[task_id]
 
     def row(self, task_id: str) -> Callable[[], str]:
         """Return a function that gives the task's current state, or `gone`."""
-        return lambda: self.task(task_id).state.value if task_id in self.replica.table.tasks else "gone"
+        return lambda: self.task(task_id).state.value if task_id in self.replica.state.tasks else "gone"
 
 
 def _delete(data: Path, file_list: FileList) -> None:

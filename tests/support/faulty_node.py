@@ -88,7 +88,7 @@ def _break_service(name: str, kind: Any) -> None:
 
 def _remember_names(original: Any, replica: Replica, *args: Any) -> None:
     original(replica, *args)
-    _names.update((task.id, name_of(task)) for task in replica.table.tasks.values() if not task.spec.copy_of)
+    _names.update((task.id, name_of(task)) for task in replica.state.tasks.values() if not task.spec.copy_of)
 
 
 def _plan_named_action(original: Any, me: str, tasks: Any, *args: Any, **options: Any) -> list[reconcile.Action]:

@@ -16,73 +16,73 @@ DAY_MS = 24 * 60 * 60 * 1000
 PORT_OF = {"http": 80, "https": 443, "ftp": 21, "sftp": 22}
 
 
-def check(table: ClusterState) -> None:
+def check(state: ClusterState) -> None:
     """Check that every index matches a full scan and that every task is consistent."""
-    rows = table.tasks
+    rows = state.tasks
     assert all(rows[task_id].id == task_id for task_id in rows)
     assert len({row.seq for row in rows.values()}) == len(rows), "two rows share a seq"
-    assert all(row.seq < table.next_seq for row in rows.values())
-    assert dict(table.order) == {row.seq: row.id for row in rows.values()}
-    for state in TaskState:
-        expected = {row.seq: row.id for row in rows.values() if row.state is state}
-        assert table.by_state[state] == SortedDict(expected), f"by_state[{state}]"
+    assert all(row.seq < state.next_seq for row in rows.values())
+    assert dict(state.order) == {row.seq: row.id for row in rows.values()}
+    for task_state in TaskState:
+        expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
+        assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"
     with_files = [row for row in rows.values() if row.state in (TaskState.DOWNLOADING, TaskState.COMPLETED)]
     delivered = [row.id for row in with_files if row.spec.deliver_to or row.spec.copies]
-    moved = {task_id: node for node, task_ids in table._moved_from.items() for task_id in task_ids}
+    moved = {task_id: node for node, task_ids in state._moved_from.items() for task_id in task_ids}
     assert moved == {row.id: row.delete_on for row in rows.values() if row.delete_on}
-    assert sorted(table.deliveries) == sorted(delivered)
+    assert sorted(state.deliveries) == sorted(delivered)
     copied = {row.spec.copy_of.task for row in rows.values() if row.spec.copy_of}
-    assert table._copies.keys() == copied
-    _check_assigned(table)
-    _check_connections(table)
-    _check_queue(table)
-    _check_fetched(table)
+    assert state._copies.keys() == copied
+    _check_assigned(state)
+    _check_connections(state)
+    _check_queue(state)
+    _check_fetched(state)
     for row in rows.values():
         _check_row(row)
-    assert all(member.id == node for node, member in table.members.items())
-    assert all(hold.consecutive_failures > 0 for hold in table.holds.values())
-    assert len(table.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
+    assert all(member.id == node for node, member in state.members.items())
+    assert all(hold.consecutive_failures > 0 for hold in state.holds.values())
+    assert len(state.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
 
 
-def _check_assigned(table: ClusterState) -> None:
+def _check_assigned(state: ClusterState) -> None:
     by_node: dict[str, list[Task]] = {}
-    for row in sorted(table.tasks.values(), key=queue_key):
+    for row in sorted(state.tasks.values(), key=queue_key):
         if row.state in ASSIGNED:
             assert row.node is not None
             by_node.setdefault(row.node, []).append(row)
-    assert table.busy_nodes() == sorted(by_node)
-    for node in {*by_node, *table.members, "nobody"}:
+    assert state.busy_nodes() == sorted(by_node)
+    for node in {*by_node, *state.members, "nobody"}:
         own = by_node.get(node, [])
-        assert list(table.assigned_to(node)) == own
-        assert table.load_of(node) == len(own)
+        assert list(state.assigned_to(node)) == own
+        assert state.load_of(node) == len(own)
         idle = [row for row in reversed(own) if row.state is TaskState.QUEUED]
-        assert list(table.idle_at(node)) == idle, "the last in the queue first"
-        assert table.idle_count(node) == len(idle)
-        assert table.expected_bytes(node) == sum(row.size for row in own)
-        assert table.unsized_count(node) == sum(row.size == 0 for row in own)
-    assert table._idle.keys() <= by_node.keys(), "nothing is left of a node that has no task"
-    assert table._expected.keys() <= by_node.keys()
+        assert list(state.idle_at(node)) == idle, "the last in the queue first"
+        assert state.idle_count(node) == len(idle)
+        assert state.expected_bytes(node) == sum(row.size for row in own)
+        assert state.unsized_count(node) == sum(row.size == 0 for row in own)
+    assert state._idle.keys() <= by_node.keys(), "nothing is left of a node that has no task"
+    assert state._expected.keys() <= by_node.keys()
 
 
-def _check_connections(table: ClusterState) -> None:
+def _check_connections(state: ClusterState) -> None:
     open_to: Counter[str] = Counter()
-    for row in table.tasks.values():
+    for row in state.tasks.values():
         if row.state in ASSIGNED:
             for origin in servers(row.spec):
                 open_to[origin] += row.connections or _by_itself(row.spec)
-    assert table._connections == dict(open_to), "an unused origin has no entry"
+    assert state._connections == dict(open_to), "an unused origin has no entry"
     for origin in (*open_to, "nobody:80"):
-        assert table.connections_to(origin) == open_to[origin]
+        assert state.connections_to(origin) == open_to[origin]
 
 
-def _check_fetched(table: ClusterState) -> None:
+def _check_fetched(state: ClusterState) -> None:
     """Check the index of links, which must have no stale entries."""
     found: dict[int, list[int]] = {}
-    for row in sorted(table.tasks.values(), key=lambda row: row.seq):
+    for row in sorted(state.tasks.values(), key=lambda row: row.seq):
         if row.state not in (TaskState.FAILED, TaskState.CANCELED):
             for key in identities(row.spec):
                 found.setdefault(key, []).append(row.seq)
-    assert table._by_link == {key: tuple(seqs) if len(seqs) > 1 else seqs[0] for key, seqs in found.items()}
+    assert state._by_link == {key: tuple(seqs) if len(seqs) > 1 else seqs[0] for key, seqs in found.items()}
 
 
 def fetched(spec: TaskSpec) -> set[str]:
@@ -99,16 +99,16 @@ def fetched(spec: TaskSpec) -> set[str]:
     return found
 
 
-def derived(table: ClusterState) -> dict[str, object]:
+def derived(state: ClusterState) -> dict[str, object]:
     """Return all indexes as plain values, to compare replicas. `last_assignment_of` is local to each and left out."""
-    queue = table.queue
+    queue = state.queue
     return {
-        "by_state": {state.value: dict(found) for state, found in table.by_state.items()},
-        "order": dict(table.order),
-        "assigned": {node: sorted(ids) for node, ids in table._assigned.items()},
-        "idle": {node: dict(found) for node, found in table._idle.items()},
-        "expected": dict(table._expected),
-        "connections": dict(table._connections),
+        "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
+        "order": dict(state.order),
+        "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
+        "idle": {node: dict(found) for node, found in state._idle.items()},
+        "expected": dict(state._expected),
+        "connections": dict(state._connections),
         "waiting": dict(queue._waiting),
         "delayed": list(queue._delayed),
         "lines": {
@@ -135,9 +135,9 @@ def _by_itself(spec: TaskSpec) -> int:
     return max(1, min(int(spec.options.get("split", 8)), int(spec.options.get("max-connection-per-server", 16)), 16))
 
 
-def _check_queue(table: ClusterState) -> None:
-    queue = table.queue
-    pending = {row.id: row for row in table.tasks.values() if row.state is TaskState.PENDING}
+def _check_queue(state: ClusterState) -> None:
+    queue = state.queue
+    pending = {row.id: row for row in state.tasks.values() if row.state is TaskState.PENDING}
     assert len(queue) == len(pending)
     assert queue._waiting == pending
     delayed = list(queue._delayed)

@@ -83,52 +83,52 @@ P, Q, D = TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING
 class Witness:
     """Applies proposals to one state and checks each against the model."""
 
-    def __init__(self, table: ClusterState) -> None:
-        self.table = table
+    def __init__(self, state: ClusterState) -> None:
+        self.state = state
         self.log: list[Proposal] = []
-        self._members = dict(table.members)
-        self._policy = table.settings
-        self._holds = dict(table.holds)
-        self._latest = table.latest_submit_at
-        self._seq = table.next_seq
-        self._assignments = table.assignments
-        self._given = {node: table.last_assignment_of(node) for node in {*table.members, *table.busy_nodes()}}
+        self._members = dict(state.members)
+        self._policy = state.settings
+        self._holds = dict(state.holds)
+        self._latest = state.latest_submit_at
+        self._seq = state.next_seq
+        self._assignments = state.assignments
+        self._given = {node: state.last_assignment_of(node) for node in {*state.members, *state.busy_nodes()}}
         self._completed: set[tuple[str, int, int]] = set()
         self._answered: dict[str, ApplyResult] = {}
-        self._removed = set(table.removed_ids)
-        self._term = table.term
-        self._history_seq = table.history.seq
+        self._removed = set(state.removed_ids)
+        self._term = state.term
+        self._history_seq = state.history.seq
         self._worth_telling = Counter[tuple[str, str]]()
 
     def apply(self, proposal: Proposal) -> ApplyResult:
         """`state_machine.apply`, checked before, during and after."""
-        rows = dict(self.table.tasks)
-        applied = apply(self.table, proposal)
+        rows = dict(self.state.tasks)
+        applied = apply(self.state, proposal)
         self.log.append(proposal)
         if (answered := self._answered.get(proposal.id)) is not None:
             assert applied == ApplyResult(answered.outcomes), "a repeated proposal changes nothing and answers the same"
-            assert rows == self.table.tasks
-            assert self.table.history.seq == self._history_seq
+            assert rows == self.state.tasks
+            assert self.state.history.seq == self._history_seq
         else:
             before = (dict(self._members), self._policy, self._term)
             self._answered[proposal.id] = applied
             self._follow(proposal, applied, rows)
             self._follow_history(proposal, applied, *before)
         self._compare()
-        check(self.table)
+        check(self.state)
         return applied
 
     def _compare(self) -> None:
         """Check that the model equals the state."""
-        table = self.table
-        assert table.members == self._members
-        assert table.settings == self._policy
-        assert table.holds == self._holds
-        assert table.latest_submit_at == self._latest
-        assert table.next_seq == self._seq
-        assert (table.term, table.history.seq) == (self._term, self._history_seq)
-        assert table.removed_ids.keys() == self._removed
-        assert all(table.last_assignment_of(node) == given for node, given in self._given.items())
+        state = self.state
+        assert state.members == self._members
+        assert state.settings == self._policy
+        assert state.holds == self._holds
+        assert state.latest_submit_at == self._latest
+        assert state.next_seq == self._seq
+        assert (state.term, state.history.seq) == (self._term, self._history_seq)
+        assert state.removed_ids.keys() == self._removed
+        assert all(state.last_assignment_of(node) == given for node, given in self._given.items())
 
     def _follow(self, proposal: Proposal, applied: ApplyResult, rows: dict[str, Task]) -> None:
         """Step through commands and changes together, from the old tasks to the new ones."""
@@ -167,7 +167,7 @@ class Witness:
             else:
                 rows[command.task] = change.after
         assert next(changes, None) is None, "a change that no command asked for"
-        assert rows == self.table.tasks
+        assert rows == self.state.tasks
         assert applied.members_changed == changed, (members, self._members)
 
     def _follow_history(
@@ -178,7 +178,7 @@ class Witness:
         assert [entry.seq for entry in known] == list(range(self._history_seq + 1, self._history_seq + 1 + len(known)))
         self._history_seq += len(known)
         assert all((entry.at, entry.requested_by) == (proposal.at, proposal.requested_by) for entry in known)
-        kept = list(self.table.history.entries)
+        kept = list(self.state.history.entries)
         assert kept[len(kept) - len(known) :] == list(known)
         counted = Counter[tuple[str, str]]()
         for entry in known:

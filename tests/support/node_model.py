@@ -31,9 +31,9 @@ from ariacluster_node.worker.reconcile import (
 class NodeModel:
     """Node `id` with its downloads, staging folders, incoming transfers and published files."""
 
-    def __init__(self, id: str, table: ClusterState) -> None:
+    def __init__(self, id: str, state: ClusterState) -> None:
         self.id = id
-        self.table = table
+        self.state = state
         self.downloads: dict[str, Download] = {}
         self.attempts: dict[str, int] = {}
         self.staged: dict[str, StagingFolder] = {}
@@ -45,11 +45,11 @@ class NodeModel:
     def plan(self) -> list[Action]:
         actions = plan(
             self.id,
-            list(self.table.assigned_to(self.id)),
+            list(self.state.assigned_to(self.id)),
             self.downloads,
             self.attempts,
             self.staged,
-            self.table.tasks,
+            self.state.tasks,
             self.transfers,
             held=self.held,
             full=self.full,
@@ -57,7 +57,7 @@ class NodeModel:
         for action in actions:
             match action:
                 case PublishFiles(task):
-                    row = self.table.tasks[task.id]
+                    row = self.state.tasks[task.id]
                     assert row.assigned_to == self.id
                     assert row.attempt == task.attempt == self.attempts[row.id], "published for an old attempt"
                     assert self.downloads[row.id].status == "complete"
@@ -134,7 +134,7 @@ class NodeModel:
         assert task_id not in self.downloads, "the folder of a running download"
         transfer = self.transfers.get(task_id)
         assert transfer is None or transfer.ended, "the folder of a running transfer"
-        row = self.table.tasks.get(task_id)
+        row = self.state.tasks.get(task_id)
         assert row is None or not self.holds_bytes_of(row), "the state locates its data here"
         del self.staged[task_id]
 

@@ -161,17 +161,17 @@ class Odd:
 
 def log_of(tasks: int, *, events: int, seed: int) -> list[bytes]:
     """Return encoded proposals that submit the tasks, each followed by some `events`."""
-    odd, table = Odd(seed), ClusterState()
+    odd, state = Odd(seed), ClusterState()
     log: list[bytes] = []
 
     def propose(*commands: Command) -> None:
         proposal = Proposal(id=f"{len(log):x}", at=10**12 + 1000 * len(log), node="a", commands=commands)
         log.append(log_codec.encode_proposal(proposal))
-        apply(table, proposal)
+        apply(state, proposal)
 
     propose(*(Register(Member(id=n, name=odd.text(), address="::1", port=1, raft_address="a:1")) for n in "ab"))
     for number in range(tasks):
         propose(Submit(f"{number:016x}", odd.accepted(), reject_duplicate=odd.rng.random() < 0.5))
-        known = list(table.tasks)
-        propose(*(odd.event(table.tasks[task_id]) for task_id in {odd.rng.choice(known) for _ in range(events)}))
+        known = list(state.tasks)
+        propose(*(odd.event(state.tasks[task_id]) for task_id in {odd.rng.choice(known) for _ in range(events)}))
     return log

@@ -30,7 +30,7 @@ class Recorder:
         self.digests: list[str] = []
         self._hash = hashlib.sha256()
 
-    def take(self, table: ClusterState, applied: ApplyResult, what: object) -> None:
+    def take(self, state: ClusterState, applied: ApplyResult, what: object) -> None:
         """Record the visible effects of an entry."""
         if applied.faults:
             raise AssertionError(f"{what} raised") from applied.faults[0]
@@ -41,34 +41,34 @@ class Recorder:
         ]
         self._hash.update(msgspec.json.encode((applied.outcomes, shown, list(map(history_entry, applied.events)))))
 
-    def save(self, table: ClusterState) -> ClusterState:
+    def save(self, state: ClusterState) -> ClusterState:
         """Return the state after a snapshot and restart."""
-        chunks = list(log_codec.encode_snapshot(snapshot.take(table)))
+        chunks = list(log_codec.encode_snapshot(snapshot.take(state)))
         for chunk in chunks:
             self._hash.update(chunk)
         self.digests.append(self._hash.hexdigest())
         again = log_codec.decode_snapshot(chunks)
-        assert again.tasks == table.tasks, "rows changed on the way through a snapshot"
+        assert again.tasks == state.tasks, "rows changed on the way through a snapshot"
         assert list(log_codec.encode_snapshot(snapshot.take(again))) == chunks
         return again
 
 
 def replay(log: Iterable[bytes]) -> list[str]:
-    recorder, table = Recorder(), ClusterState()
+    recorder, state = Recorder(), ClusterState()
     for number, entry in enumerate(log, 1):
         proposal = log_codec.decode_proposal(entry)
-        recorder.take(table, apply(table, proposal), proposal)
+        recorder.take(state, apply(state, proposal), proposal)
         if number % RESTART_EVERY == 0:
-            table = recorder.save(table)
-    table = recorder.save(table)
+            state = recorder.save(state)
+    state = recorder.save(state)
     other = ClusterState()
-    for number, commands in enumerate(_batches(export_commands(table, "old"))):
+    for number, commands in enumerate(_batches(export_commands(state, "old"))):
         received = log_codec.decode_proposal(
             log_codec.encode_proposal(Proposal(id=f"merge {number}", at=1, node="a", commands=commands))
         )
         recorder.take(other, apply(other, received), received)
-    assert other.tasks.keys() == table.tasks.keys()
-    assert all(name_of(other.tasks[task_id]) == name_of(row) for task_id, row in table.tasks.items())
+    assert other.tasks.keys() == state.tasks.keys()
+    assert all(name_of(other.tasks[task_id]) == name_of(row) for task_id, row in state.tasks.items())
     recorder.save(other)
     return recorder.digests
 

@@ -149,7 +149,7 @@ class ServedSite(FakeSite):
     def tasks(self) -> list[TaskResource]:
         """Return all tasks as the leader shows them, the oldest first."""
         leader = self.leader()
-        return list(leader.task_actions.resources(leader.replica.table.tasks.values()))
+        return list(leader.task_actions.resources(leader.replica.state.tasks.values()))
 
     async def put(self, *states: str, **spec: Any) -> list[str]:
         """Add a task in each of these states, and return their ids. The first of a site is `00000001…`, for `file-1.bin`."""

@@ -108,7 +108,7 @@ class NodeCollector(Collector):
         )
         yield _gauge("voters", "Voters of the cluster.", len(status.voters) if status else 0)
         yield _gauge("voters_missing", "Unreachable voters.", len(status.missing) if status else 0)
-        yield _gauge("members", "Members of the cluster.", len(replica.table.members))
+        yield _gauge("members", "Members of the cluster.", len(replica.state.members))
         followers = replica.consensus.followers() if status else []
         yield _gauge("peers_connected", "On the leader: connected followers.", sum(f.connected for f in followers))
         lag = max((follower.lag for follower in followers), default=0)
@@ -117,16 +117,16 @@ class NodeCollector(Collector):
         yield from self._counters.commits.collect()
 
     def _tasks(self) -> Iterator[Metric]:
-        table = self._services.replica.table
+        state = self._services.replica.state
         tasks = GaugeMetricFamily("ariacluster_tasks", "Tasks by state.", labels=["state"])
-        for state in TaskState:
-            tasks.add_metric([state.value], len(table.by_state[state]))
+        for task_state in TaskState:
+            tasks.add_metric([task_state.value], len(state.by_state[task_state]))
         yield tasks
         assigned = GaugeMetricFamily("ariacluster_node_tasks", "Tasks assigned to the node.", labels=["node", "state"])
-        for member in table.members.values():
-            idle = table.idle_count(member.id)
+        for member in state.members.values():
+            idle = state.idle_count(member.id)
             assigned.add_metric([member.name, "queued"], idle)
-            assigned.add_metric([member.name, "downloading"], table.load_of(member.id) - idle)
+            assigned.add_metric([member.name, "downloading"], state.load_of(member.id) - idle)
         yield assigned
         yield from self._counters.failures.collect()
         yield from self._counters.finished.collect()

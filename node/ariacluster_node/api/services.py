@@ -54,7 +54,7 @@ class Services:
 SERVICES: web.AppKey[Services] = web.AppKey("services", Services)
 
 STALE_READ: web.RequestKey[bool] = web.RequestKey("stale_read", bool)
-"""True if the request is answered from a table that no leader has confirmed."""
+"""True if the request is answered from a state that no leader has confirmed."""
 
 
 async def read_services(request: web.Request) -> Services:

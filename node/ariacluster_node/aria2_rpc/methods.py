@@ -104,7 +104,7 @@ def check_parameters(given: Sequence[Any], expected: Sequence[Parameter]) -> lis
 
 
 class Method(NamedTuple):
-    """`sync`: the table must include all earlier writes."""
+    """`sync`: the state must include all earlier writes."""
 
     run: Callable[..., Awaitable[Any]]
     parameters: tuple[Parameter, ...] = ()
@@ -202,7 +202,7 @@ class Aria2Methods:
             raise RpcError(error.detail) from None
 
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
-        """Run a method once the table has all writes that any node had confirmed at `received_at`. If that can't be confirmed
+        """Run a method once the state has all writes that any node had confirmed at `received_at`. If that can't be confirmed
         soon, a read returns a stale result, but never a stale error: clients forget a GID that is reported as unknown."""
         if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
             if is_write:
@@ -241,9 +241,9 @@ class Aria2Methods:
             raise RpcError("Position must be greater than or equal to 0.")
         wanted = aria2_options.normalized(options or {}, aria2_options.DOWNLOAD)
         task_id = wanted.get("gid", "") or secrets.token_hex(8)
-        if not re.fullmatch("[0-9a-fA-F]{16}", task_id) or task_id.lower() in self._replica.table.tasks:
+        if not re.fullmatch("[0-9a-fA-F]{16}", task_id) or task_id.lower() in self._replica.state.tasks:
             raise RpcError("No URI to download.")
-        if task_id.lower() in self._replica.table.removed_ids:
+        if task_id.lower() in self._replica.state.removed_ids:
             raise RpcError(f"GID {task_id} was used before. Choose another one.")
         if repeats := await self._find_repeated(source.get("urls", []), wanted):
             request = self._services.submissions.request_of(repeats)
@@ -305,8 +305,8 @@ class Aria2Methods:
         return await self._change_all(Remove, FINAL)
 
     async def _change_all(self, command: Callable[[str], Command], states: Iterable[TaskState]) -> str:
-        table = self._replica.table
-        task_ids = [task_id for state in states for task_id in table.by_state[state].values()]
+        state = self._replica.state
+        task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
         await self._replica.propose_many([command(task_id) for task_id in task_ids], at_once=MAX_IN_FLIGHT)
         return "OK"
 
@@ -454,7 +454,7 @@ class Aria2Methods:
         return NOTIFICATIONS
 
     def _find(self, gid: str) -> Task:
-        tasks = self._replica.table.tasks
+        tasks = self._replica.state.tasks
         if not re.fullmatch("[0-9a-fA-F]{1,16}", gid):
             raise RpcError(f"Invalid GID {gid}")
         wanted = gid.lower()

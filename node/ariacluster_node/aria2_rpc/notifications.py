@@ -1,6 +1,6 @@
 """Send the download events of the whole cluster to WebSocket clients, each event once.
 
-They are derived from the changes of this node's copy of the table, so `tellStatus` already shows what they announce.
+They are derived from the changes of this node's copy of the state, so `tellStatus` already shows what they announce.
 """
 
 import asyncio
@@ -58,7 +58,7 @@ def _is_bittorrent(task: Task) -> bool:
 class Notifier:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._table: ClusterState = replica.table
+        self._state: ClusterState = replica.state
         self._clients: dict[web.WebSocketResponse, Client] = {}
         replica.watch(self._on_applied)
 
@@ -78,13 +78,13 @@ class Notifier:
         await asyncio.gather(*(socket.close() for socket in list(self._clients)), return_exceptions=True)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        before = self._table
-        if applied is None and not self._replica.table.tasks:
-            return  # this node moves to another cluster, and its table follows
-        self._table = self._replica.table
+        before = self._state
+        if applied is None and not self._replica.state.tasks:
+            return  # this node moves to another cluster, and the cluster state is replaced
+        self._state = self._replica.state
         if not self._clients:
             return
-        events = _events(applied.changes) if applied is not None else _events_between(before, self._table)
+        events = _events(applied.changes) if applied is not None else _events_between(before, self._state)
         for method, task_id in events:
             message = notification(method, task_id)
             for client in self._clients.values():
@@ -125,7 +125,7 @@ def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
 
 
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
-    """Yield the events between two versions of the table: a node that was offline gets the whole table at once. Uses only the
+    """Yield the events between two versions of the state: a node that was offline gets the whole state at once. Uses only the
     indexes of `old`, because its tasks are being deleted."""
     active_before = set(old.by_state[TaskState.DOWNLOADING].values())
     ended = {task_id for state in FINAL for task_id in old.by_state[state].values()}

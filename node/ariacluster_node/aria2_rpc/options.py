@@ -208,11 +208,11 @@ class GlobalOptions:
     @property
     def stored(self) -> dict[str, str]:
         """The options that clients have set for all new downloads."""
-        return self._replica.table.settings.rpc_options
+        return self._replica.state.settings.rpc_options
 
     def show(self) -> dict[str, str]:
         """Return all options."""
-        settings, nodes = self._replica.table.settings, self._nodes()
+        settings, nodes = self._replica.state.settings, self._nodes()
         if not nodes:  # this node has only just started
             return GLOBAL_DEFAULTS | settings.rpc_options
         downloads = [node.limits.download_limit for node in nodes]
@@ -238,7 +238,7 @@ class GlobalOptions:
     def _commands(self, options: Mapping[str, str]) -> list[Command]:
         """Return the commands that are still needed."""
         commands: list[Command] = list(self._limit_nodes(options))
-        settings = self._replica.table.settings
+        settings = self._replica.state.settings
         known = {
             name: value for name, value in options.items() if name in DEFAULTS and display_option(name, value) == value
         }
@@ -254,7 +254,7 @@ class GlobalOptions:
         return commands
 
     def _nodes(self) -> list[Member]:
-        return [member for member in self._replica.table.members.values() if not member.witness]
+        return [member for member in self._replica.state.members.values() if not member.witness]
 
     def _limit_nodes(self, options: Mapping[str, str]) -> list[SetNodeLimits]:
         """Divide the limits evenly among the nodes."""

@@ -43,9 +43,9 @@ class TaskLists:
 
     def active(self) -> list[Task]:
         """Return the running tasks in order of submission."""
-        table = self._replica.table
-        seqs = [*table.by_state[TaskState.DOWNLOADING], *table.by_state[TaskState.QUEUED]]
-        tasks = (table.tasks[table.order[seq]] for seq in sorted(seqs))
+        state = self._replica.state
+        seqs = [*state.by_state[TaskState.DOWNLOADING], *state.by_state[TaskState.QUEUED]]
+        tasks = (state.tasks[state.order[seq]] for seq in sorted(seqs))
         return [task for task in tasks if is_active(task)]
 
     async def waiting(self, offset: int, count: int) -> list[Task]:
@@ -64,16 +64,16 @@ class TaskLists:
     async def move(self, task_id: str, place: int) -> int | None:
         """Move a task to this place in the queue, or to the nearest one. Return its new place; None if it does not wait."""
         queue = await self._waiting.keys()
-        task = self._replica.table.tasks.get(task_id)
+        task = self._replica.state.tasks.get(task_id)
         if task is None or not is_waiting(task):
             return None
         place = max(0, min(place, len(queue) - 1))
         old = queue.bisect_left((task.queue_position, task.seq))
         if place != old:
-            table = self._replica.table
+            state = self._replica.state
             moved = move_in_queue(queue, old, place)
             await self._replica.propose(
-                [SetQueuePosition(table.order[seq], position) for seq, position in moved.items()]
+                [SetQueuePosition(state.order[seq], position) for seq, position in moved.items()]
             )
         return place
 
@@ -83,12 +83,12 @@ class TaskLists:
 
     def counts(self) -> tuple[int, int, int]:
         """Return the number of active, waiting and stopped tasks."""
-        table = self._replica.table
-        count = {state: len(seqs) for state, seqs in table.by_state.items()}
-        queued = (table.tasks[task_id] for task_id in table.by_state[TaskState.QUEUED].values())
+        state = self._replica.state
+        count = {task_state: len(seqs) for task_state, seqs in state.by_state.items()}
+        queued = (state.tasks[task_id] for task_id in state.by_state[TaskState.QUEUED].values())
         moving = sum(map(is_active, queued))
         waiting = count[TaskState.PENDING] + count[TaskState.PAUSED] + count[TaskState.QUEUED] - moving
-        return count[TaskState.DOWNLOADING] + moving, waiting, sum(count[state] for state in FINAL)
+        return count[TaskState.DOWNLOADING] + moving, waiting, sum(count[task_state] for task_state in FINAL)
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""
@@ -106,8 +106,8 @@ class TaskLists:
         return min(versions, key=_version_numbers, default="")
 
     def _tasks(self, keys: "list[Key]") -> list[Task]:
-        table = self._replica.table
-        return [table.tasks[table.order[seq]] for _, seq in keys]
+        state = self._replica.state
+        return [state.tasks[state.order[seq]] for _, seq in keys]
 
 
 def _version_numbers(version: str) -> list[int]:

@@ -126,7 +126,7 @@ class StatusReader:
         return found
 
     async def describe_active(self, keys: Sequence[str]) -> list[Struct]:
-        """Describe all active tasks. The result is cached for `ACTIVE_MAX_AGE_S`, or until the table changes."""
+        """Describe all active tasks. The result is cached for `ACTIVE_MAX_AGE_S`, or until the state changes."""
         now = asyncio.get_running_loop().time()
         cached_at, cached = self._active.get(tuple(keys), (now - ACTIVE_MAX_AGE_S, []))
         if now - cached_at < ACTIVE_MAX_AGE_S:
@@ -152,7 +152,7 @@ class StatusReader:
         return self.latest(task)
 
     async def _refresh_all(self, tasks: Iterable[Task]) -> None:
-        """Refresh the active torrents whose details are old: the table has neither their files nor their peers."""
+        """Refresh the active torrents whose details are old: the state has neither their files nor their peers."""
         now = asyncio.get_running_loop().time()
         self._asked_at = {task_id: at for task_id, at in self._asked_at.items() if now - at < LIVE_MAX_AGE_S}
         due = (task for task in tasks if is_active(task) and task.id not in self._asked_at and is_document_link(task))

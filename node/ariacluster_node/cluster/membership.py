@@ -61,7 +61,7 @@ class LocalNode:
         self._save_lock = asyncio.Lock()
         self._current_address = current_address
         self._invited = invited
-        self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (table or LAN)
+        self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (state or LAN)
         self._registered = False
         self._was_removed = False
         self._last_leader: str | None = None
@@ -90,7 +90,7 @@ class LocalNode:
                 self.membership = changed
 
     async def register(self) -> None:
-        """Wait until this node has caught up, then add it to the table."""
+        """Wait until this node has caught up, then add it to the state."""
         self._registered = False
         self._known_addresses.clear()
         changed = WakeEvent()
@@ -114,14 +114,14 @@ class LocalNode:
     @property
     def is_joining(self) -> bool:
         """Whether this node isn't a member yet, or the cluster still lacks the third voter to survive a failure."""
-        status, members = self._replica.status, self._replica.table.members
+        status, members = self._replica.status, self._replica.state.members
         if status is None or self.member.id not in members:
             return not self._registered
         available = sum(not (member.lost_since or member.vote_released) for member in members.values())
         return len(status.voters) < 3 <= available
 
     def _is_registered(self) -> bool:
-        known = self._replica.table.members.get(self.member.id)
+        known = self._replica.state.members.get(self.member.id)
         return known is not None and known == self.member.registered(known)
 
     @staticmethod
@@ -155,17 +155,17 @@ class LocalNode:
     def _check_admission(self, join_request: JoinRequest, membership: Membership) -> None:
         if join_request.cluster_name != self.cluster_name:
             raise Conflict("join.other_name", name=self.cluster_name, field="cluster_name")
-        if self.leaving or self._replica.table.successor is not None:
+        if self.leaving or self._replica.state.successor is not None:
             raise NotReady("cluster.merging")
-        if join_request.command_version < self._replica.table.command_version:
+        if join_request.command_version < self._replica.state.command_version:
             raise Conflict(
                 "join.too_old",
                 version=join_request.version,
                 node=join_request.node_name,
-                needed=self._replica.table.command_version,
+                needed=self._replica.state.command_version,
                 field="version",
             )
-        predecessors = {membership.recovered_from, *self._replica.table.merged_clusters}
+        predecessors = {membership.recovered_from, *self._replica.state.merged_clusters}
         from_predecessor = join_request.from_cluster and join_request.from_cluster in predecessors
         if join_request.from_cluster and not self._replica.ready:
             raise NotReady("cluster.catching_up")
@@ -178,7 +178,7 @@ class LocalNode:
 
     def _is_known_id(self, node: str) -> bool:
         status = self._replica.status
-        if node == self.member.id or node in self._replica.table.members:
+        if node == self.member.id or node in self._replica.state.members:
             return True
         if status is None:
             return False
@@ -190,7 +190,7 @@ class LocalNode:
     def leader(self) -> Member | None:
         """Return the leader, as far as this node knows."""
         status = self._replica.status
-        return self._replica.table.members.get(status.leader) if status and status.leader else None
+        return self._replica.state.members.get(status.leader) if status and status.leader else None
 
     def require_lead(self) -> int:
         """Return the term in which this node leads. Raises `NoLeader` if it doesn't."""
@@ -218,9 +218,9 @@ class LocalNode:
             port=self.member.port,
             raft_port=int(self.member.raft_address.rpartition(":")[2]),
             version=self.member.version,
-            members=max(1, len(self._replica.table.members)) if membership else 0,
+            members=max(1, len(self._replica.state.members)) if membership else 0,
             created_at=membership.created_at if membership else 0,
-            single_node=membership is not None and membership.single_node and not self._replica.table.tasks,
+            single_node=membership is not None and membership.single_node and not self._replica.state.tasks,
             recovered_from=membership.recovered_from if membership else "",
             invited=self._invited and membership is None,
             run_id=self.run_id,
@@ -239,7 +239,7 @@ class LocalNode:
                 address=member.address,
                 port=member.port,
             )
-            for member in self._replica.table.members.values()
+            for member in self._replica.state.members.values()
             if member.id != self.member.id
         ]
         return [self.announcement(), *known, *members]
@@ -281,8 +281,8 @@ class LocalNode:
             )
 
     def _connect_peers(self) -> None:
-        """Pass addresses to the consensus. If table and LAN differ, the last change counts."""
-        known_addresses = [(m.id, "table", m.raft_address) for m in self._replica.table.members.values()]
+        """Pass addresses to the consensus. If state and LAN differ, the last change counts."""
+        known_addresses = [(m.id, "state", m.raft_address) for m in self._replica.state.members.values()]
         if self.membership is not None:
             own = self.membership.cluster_id
             known_addresses += [
@@ -296,13 +296,13 @@ class LocalNode:
                 self._replica.consensus.set_address(node, address)
 
     def _log_if_removed(self) -> None:
-        removed = self._registered and self.member.id not in self._replica.table.members
+        removed = self._registered and self.member.id not in self._replica.state.members
         if removed and not self._was_removed:
             log.warning("node was removed from the cluster", hint="stop it; it joins again if you restart it")
         self._was_removed = removed
 
     async def _save_addresses(self) -> None:
-        members = self._replica.table.members
+        members = self._replica.state.members
         if self.membership is None or self.member.id not in members:
             return
         peers = {member.id: member.raft_address for member in members.values()}

@@ -4,12 +4,12 @@ There are four reasons to move: a new node that is alone finds another cluster o
 recovers a cluster that lost its majority (`recover`), as a new cluster; the other members of that one come back.
 `wait_for_merge` returns the target, and `switch_to` moves:
 
-1. The consensus of the old cluster is stopped, so its table doesn't change any more.
-2. The table is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
+1. The consensus of the old cluster is stopped, so its state doesn't change any more.
+2. The state is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
 3. The consensus of the new cluster starts, and the saved tasks are proposed there (`state/merge.py`).
 
 After a crash, the node is in the old cluster before the second write, and continues with step 3 after it. The worker waits
-until the import is done, because its tasks aren't in the new table yet.
+until the import is done, because its tasks aren't in the new state yet.
 """
 
 import asyncio
@@ -117,8 +117,8 @@ class ClusterMerge:
         status, own = self._replica.status, self._local_node.membership
         if status is None or own is None:
             return None
-        if self._replica.table.successor is not None:
-            return self._replica.table.successor
+        if self._replica.state.successor is not None:
+            return self._replica.state.successor
         self._log_other_clusters()
         now = self._clock.monotonic()
         if status.leader is not None:
@@ -277,7 +277,7 @@ class ClusterMerge:
         await self._wait_until_merged()
 
     async def recover(self) -> None:
-        """Replace a cluster without a majority by a new one with this node's state. Returns once that is done."""
+        """Replace a cluster without a majority by a new one with the cluster state. Returns once that is done."""
         if self._local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
         if not self._replica.quorum_lost():
@@ -322,13 +322,13 @@ class ClusterMerge:
         log.info("moved to another cluster", cluster=into.cluster_id, left=left.cluster_id)
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
-        """Return this node's state with its secrets encrypted for the new cluster."""
-        table = self._replica.table
+        """Return the cluster state with its secrets encrypted for the new cluster."""
+        state = self._replica.state
         if (before := await self._data_folder.pending_import(left.cluster_id)) is not None:
             # An earlier import into the cluster that it leaves may not be complete.
             older = await asyncio.to_thread(log_codec.decode_snapshot, before.chunks)
-            table = await asyncio.to_thread(_combined, table, older, before.source)
-        taken = snapshot.take(table)
+            state = await asyncio.to_thread(_combined, state, older, before.source)
+        taken = snapshot.take(state)
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
 
@@ -340,18 +340,18 @@ class ClusterMerge:
         own = self._local_node.membership
         pending_import = await self._data_folder.pending_import(own.cluster_id) if own else None
         if pending_import is not None:
-            table = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
-            # After a merge all members bring the same table, so one import is enough. After a recovery they differ.
-            if table.successor is None or not self._replica.table.merged_clusters.get(pending_import.source):
-                await self._import_table(table, pending_import.source)
+            state = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
+            # After a merge all members bring the same state, so one import is enough. After a recovery they differ.
+            if state.successor is None or not self._replica.state.merged_clusters.get(pending_import.source):
+                await self._import_saved(state, pending_import.source)
             await self._data_folder.drop_pending_import()
-            log.info("state imported", tasks=len(table.tasks), source=pending_import.source)
+            log.info("state imported", tasks=len(state.tasks), source=pending_import.source)
         self._replica.import_done = True
         self._merged.set()
 
-    async def _import_table(self, table: ClusterState, source: str) -> None:
+    async def _import_saved(self, state: ClusterState, source: str) -> None:
         own = self._local_node.membership
-        commands = export_commands(table, source, recovered=own is not None and own.recovered_from == source)
+        commands = export_commands(state, source, recovered=own is not None and own.recovered_from == source)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
 
@@ -379,10 +379,10 @@ class ClusterMerge:
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
-def _combined(table: ClusterState, older: ClusterState, source: str) -> ClusterState:
-    """Return a copy of `table` with the tasks of `older`. The copy is open even if `table` was merged: the other members don't
+def _combined(state: ClusterState, older: ClusterState, source: str) -> ClusterState:
+    """Return a copy of `state` with the tasks of `older`. The copy is open even if `state` was merged: the other members don't
     bring the tasks of `older`, so it must be imported in any case."""
-    both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(table)))
+    both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
     both.successor = None
     apply(both, Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, source))))
     both.recent_proposals.pop("together")

@@ -21,7 +21,7 @@ class NodeActions:
 
     def find(self, name_or_id: str) -> Member:
         """Return a member by its id or unique name. Raises `NotFound` or `Conflict`."""
-        members = self._replica.table.members
+        members = self._replica.state.members
         if (member := members.get(name_or_id)) is not None:
             return member
         found = [m for m in members.values() if m.name == name_or_id]

@@ -85,7 +85,7 @@ class NodeStatusTable:
 
     def reports(self) -> dict[str, LatestReport]:
         """Return every member's last report."""
-        members = self._replica.table.members
+        members = self._replica.state.members
         return {node: report for node, report in self._reports.items() if node in members}
 
     def set_leading(self, leads: bool) -> None:
@@ -100,7 +100,7 @@ class NodeStatusTable:
     def views(self) -> list[NodeView]:
         """Return all members with their reports and silence."""
         now = self._clock.monotonic()
-        return [self._view(member_id, now) for member_id in self._replica.table.members]
+        return [self._view(member_id, now) for member_id in self._replica.state.members]
 
     def view(self, node: str) -> NodeView:
         return self._view(node, self._clock.monotonic())
@@ -109,7 +109,7 @@ class NodeStatusTable:
         """Return the node's last report on a task. The speed is 0 if the node is offline."""
         latest = self._reports.get(node) if node else None
         progress = latest.report.tasks.get(task) if latest else None
-        if progress is None or node is None or not progress.speed or node not in self._replica.table.members:
+        if progress is None or node is None or not progress.speed or node not in self._replica.state.members:
             return progress
         return progress if self.view(node).online else msgspec.structs.replace(progress, speed=0, connections=0)
 
@@ -132,7 +132,7 @@ class NodeStatusTable:
             vanished = reported and not online and report is not None and not report.stopping
             led = now - self._leading_since
             silent = led if silent is None else min(silent, led)
-        member = self._replica.table.members[node]
+        member = self._replica.state.members[node]
         return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)
 
 
@@ -159,7 +159,7 @@ class LostNodeMonitor:
 
     async def _propose(self, commands: list[Command]) -> None:
         # Read the names first: a removed member has none afterwards.
-        names = {member.id: member.name for member in self._replica.table.members.values()}
+        names = {member.id: member.name for member in self._replica.state.members.values()}
         try:
             await self._replica.propose(commands)
         except AriaClusterError as error:
@@ -173,8 +173,8 @@ class LostNodeMonitor:
                     log.warning("offline node removed", node=names.get(node, node))
 
     def _decide(self, status: ConsensusStatus) -> list[Command]:
-        table = self._replica.table
-        node_timeout, forget_after = table.settings.node_timeout, table.settings.forget_after
+        state = self._replica.state
+        node_timeout, forget_after = state.settings.node_timeout, state.settings.forget_after
         commands = find_lost_members(
             self._node_status.views(),
             self._clock.now(),
@@ -182,7 +182,7 @@ class LostNodeMonitor:
             node_timeout=self._node_timeout if node_timeout is None else node_timeout,
             forget_after=self._forget_after if forget_after is None else forget_after,
         )
-        if status.term > table.term:
+        if status.term > state.term:
             commands.insert(0, RecordLeader(status.me, status.term))
         return commands
 

@@ -36,7 +36,7 @@ MAX_LISTED_ORIGINS = 5
 
 
 class DrainProgress:
-    """Tracks the partial downloads on each node that continue elsewhere. The first call reads the whole table; later ones
+    """Tracks the partial downloads on each node that continue elsewhere. The first call reads the whole state; later ones
     use its changes."""
 
     def __init__(self, replica: Replica) -> None:
@@ -47,9 +47,9 @@ class DrainProgress:
     def left_on(self, node: str) -> set[str]:
         """Return the ids of the unfinished tasks that have their partial files on `node` but aren't assigned to it."""
         if self._left is None:
-            table, self._left = self._replica.table, defaultdict(set)
-            for task_id in (task_id for state in UNFINISHED for task_id in table.by_state[state].values()):
-                if where := _left_on(table.tasks[task_id]):
+            state, self._left = self._replica.state, defaultdict(set)
+            for task_id in (task_id for task_state in UNFINISHED for task_id in state.by_state[task_state].values()):
+                if where := _left_on(state.tasks[task_id]):
                     self._left[where].add(task_id)
         return self._left[node]
 
@@ -69,7 +69,7 @@ def _left_on(task: Task) -> str | None:
 
 
 class ClusterStatus:
-    """Resources of the cluster and its nodes, from this node's table and the latest status reports."""
+    """Resources of the cluster and its nodes, from the cluster state and the latest status reports."""
 
     def __init__(
         self,
@@ -102,19 +102,19 @@ class ClusterStatus:
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
-        table = self._replica.table
+        state = self._replica.state
         nodes = self.nodes()
         online = [node for node in nodes if node.status != "offline"]
         problems = [*self._cluster_problems(), *self._node_problems(online), *self._holds()]
         slots = sum(node.total_slots for node in online)
         used = sum(min(node.used_slots, node.total_slots) for node in online)
-        minute = week_minute(self._clock.now(), table.settings.time_zone)
+        minute = week_minute(self._clock.now(), state.settings.time_zone)
         return StatusResource(
             node=NamedId(self._local_node.member.id, self._local_node.member.name),
             cluster=self.cluster(),
             active_workers=len(online),
-            total_tasks=len(table.tasks),
-            tasks_by_status={state.value: len(table.by_state[state]) for state in TaskState},
+            total_tasks=len(state.tasks),
+            tasks_by_status={task_state.value: len(state.by_state[task_state]) for task_state in TaskState},
             system_load=round(100 * used / slots, 1) if slots else 0.0,
             download_speed=sum(node.download_speed for node in nodes),
             upload_speed=sum(node.upload_speed for node in nodes),
@@ -122,8 +122,8 @@ class ClusterStatus:
             problems=[to_text(problem) for problem in problems],
             problem_codes=problems,
             revision=status.applied if (status := self._replica.status) else 0,
-            speed_limit=current_limit(table.settings, minute),
-            slow_mode=is_slow(table.settings, minute),
+            speed_limit=current_limit(state.settings, minute),
+            slow_mode=is_slow(state.settings, minute),
         )
 
     def cluster(self) -> ClusterResource:
@@ -136,7 +136,7 @@ class ClusterStatus:
             leader=NamedId(leader.id, leader.name) if leader else None,
             term=consensus.term if consensus else 0,
             voters=len(consensus.voters) if consensus else 0,
-            members=len(self._replica.table.members),
+            members=len(self._replica.state.members),
             has_quorum=consensus.has_quorum if consensus else False,
             missing=self._missing(),
             others=[
@@ -161,7 +161,7 @@ class ClusterStatus:
             confirm=membership.cluster_id,
             missing=missing,
             consequences=[
-                f"A new cluster starts with the {len(self._replica.table.tasks)} tasks that {me} knows.",
+                f"A new cluster starts with the {len(self._replica.state.tasks)} tasks that {me} knows.",
                 f"Changes that {names} made and {me} doesn't have are missing until they are back.",
                 "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
                 f"When {names} are back, they join the new cluster automatically and add their data.",
@@ -172,7 +172,7 @@ class ClusterStatus:
 
     def _missing(self) -> list[NamedId]:
         status = self._replica.status
-        return [NamedId(node, self._replica.table.name_of(node)) for node in (status.missing if status else ())]
+        return [NamedId(node, self._replica.state.name_of(node)) for node in (status.missing if status else ())]
 
     def _cluster_problems(self) -> list[str]:
         problems = []
@@ -191,7 +191,7 @@ class ClusterStatus:
             for node in online
             if node.problem
         ]
-        min_free = self._replica.table.settings.min_free
+        min_free = self._replica.state.settings.min_free
         problems += [
             message("cluster.min_free", node=node.name, free=format_size(node.disk_free), size=format_size(min_free))
             for node in online
@@ -207,7 +207,7 @@ class ClusterStatus:
     def _holds(self) -> list[str]:
         """Describe the origin servers that asked for fewer requests."""
         now = self._clock.now()
-        held = sorted((o.until, name) for name, o in self._replica.table.holds.items() if o.until > now)
+        held = sorted((o.until, name) for name, o in self._replica.state.holds.items() if o.until > now)
         messages = [
             message("waiting.throttled", server=name, time=format_wait((until - now) / 1000))
             for until, name in held[:MAX_LISTED_ORIGINS]
@@ -217,15 +217,15 @@ class ClusterStatus:
         return messages
 
     def _node(self, view: NodeView) -> NodeResource:
-        table, node = self._replica.table, view.member.id
+        state, node = self._replica.state, view.member.id
         waits_for = []
         if view.member.drain_until is not None:
-            waits_for = [*sorted(self._drain_progress.left_on(node)), *(task.id for task in table.assigned_to(node))]
+            waits_for = [*sorted(self._drain_progress.left_on(node)), *(task.id for task in state.assigned_to(node))]
         return node_resource(
             view,
-            settings=table.settings,
+            settings=state.settings,
             role=self._local_node.role(view.member),
-            used=table.load_of(node),
+            used=state.load_of(node),
             waits_for=waits_for,
             now=to_datetime(self._clock.now()),
         )

@@ -90,7 +90,7 @@ class VoterManager:
             self._steady_since.clear()
             return []
         now = self._clock.monotonic()
-        members = self._replica.table.members
+        members = self._replica.state.members
         followers = {follower.node: follower for follower in self._replica.consensus.followers()}
         steady = {node for node, f in followers.items() if f.connected and f.lag <= MAX_LAG_ENTRIES}
         self._steady_since = {node: self._steady_since.get(node, now) for node in sorted(steady)}
@@ -125,10 +125,10 @@ class VoterManager:
             match step:
                 case PromoteVoter(node, why):
                     await consensus.add_voter(node, timeout=STEP_TIMEOUT_S)
-                    log.info("voter added", node=self._replica.table.name_of(node), why=why)
+                    log.info("voter added", node=self._replica.state.name_of(node), why=why)
                 case RemoveVoter(node, why):
                     await consensus.remove_voter(node, timeout=STEP_TIMEOUT_S)
-                    log.info("voter removed", node=self._replica.table.name_of(node), why=why)
+                    log.info("voter removed", node=self._replica.state.name_of(node), why=why)
                 case TransferLeadership(why):
                     await consensus.transfer(timeout=STEP_TIMEOUT_S)
                     log.info("leadership transferred", why=why)

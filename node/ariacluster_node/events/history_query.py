@@ -1,4 +1,4 @@
-"""Read and follow the history of events, which is part of the table (`state.history`)."""
+"""Read and follow the history of events, which is part of the cluster state."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -27,7 +27,7 @@ class HistoryService:
     @property
     def newest(self) -> int:
         """Number of the last entry; 0 if there is none."""
-        return self._replica.table.history.seq
+        return self._replica.state.history.seq
 
     def query(
         self,
@@ -42,7 +42,7 @@ class HistoryService:
         Raises `InvalidInput` for an unknown kind."""
         wanted = frozenset(map(parse_kind, kinds))
         found: list[HistoryEntry] = []
-        exact_task = self._replica.table.tasks.get(task or "")
+        exact_task = self._replica.state.tasks.get(task or "")
         for entry in self._before(before):
             if len(found) == limit:
                 break
@@ -57,7 +57,7 @@ class HistoryService:
 
     def since(self, seq: int) -> list[Entry] | None:
         """Return all entries after number `seq` in order; None if some of them are missing here."""
-        history = self._replica.table.history
+        history = self._replica.state.history
         missing, known = history.seq - seq, len(history.entries)
         return None if not 0 <= missing <= known else list(islice(history.entries, known - missing, None))
 
@@ -68,14 +68,14 @@ class HistoryService:
         return lambda: self._watchers.remove(watcher)
 
     def _before(self, before: int | None) -> Iterator[Entry]:
-        entries = self._replica.table.history.entries
+        entries = self._replica.state.history.entries
         newer = 0 if before is None or not entries else max(0, entries[-1].seq - before + 1)
         return islice(reversed(entries), newer, None)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if applied is not None and not applied.events:
             return
-        seq = self._replica.table.history.seq
+        seq = self._replica.state.history.seq
         if applied is not None:
             entries: Sequence[Entry] = applied.events
         elif seq < self._last_seq:
@@ -83,7 +83,7 @@ class HistoryService:
         elif (missed := self.since(self._last_seq)) is not None:
             entries = missed
         else:
-            entries = tuple(self._replica.table.history.entries)
+            entries = tuple(self._replica.state.history.entries)
         self._last_seq = seq
         for watcher in list(self._watchers) if entries else ():
             watcher(entries)

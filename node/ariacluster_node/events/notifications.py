@@ -73,7 +73,7 @@ class Notifications:
 
     async def send_pending(self) -> bool:
         """Send each target the events that it is missing. Return whether all accepted them."""
-        targets = [target for target in self._replica.table.notified if self._pending(target)]
+        targets = [target for target in self._replica.state.notified if self._pending(target)]
         if not targets:
             return True
         try:
@@ -85,7 +85,7 @@ class Notifications:
 
     async def send_test(self) -> None:
         """Send a message to every target. Raises `Conflict` if there is none, or one doesn't accept it."""
-        targets = self._replica.table.settings.notify_targets
+        targets = self._replica.state.settings.notify_targets
         if not targets:
             raise Conflict("notify.no_targets", field="notify")
         async with self._sender.open() as send:
@@ -94,20 +94,20 @@ class Notifications:
                     raise Conflict("notify.failed", target=redact_target(target), reason=reason, field="notify")
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        table = self._replica.table
-        if applied and table.notified and any(entry.kind in table.settings.notify_on for entry in applied.events):
+        state = self._replica.state
+        if applied and state.notified and any(entry.kind in state.settings.notify_on for entry in applied.events):
             self._wake()
 
     def _pending(self, target: str) -> list[Entry]:
-        table = self._replica.table
-        last, kinds = table.notified.get(target, table.history.seq), table.settings.notify_on.split(",")
-        newer = takewhile(lambda entry: entry.seq > last, reversed(table.history.entries))
+        state = self._replica.state
+        last, kinds = state.notified.get(target, state.history.seq), state.settings.notify_on.split(",")
+        newer = takewhile(lambda entry: entry.seq > last, reversed(state.history.entries))
         return [entry for entry in newer if entry.kind in kinds][::-1]
 
     async def _send_events(self, send: SendMessage, target: str) -> bool:
         if not (entries := self._pending(target)):
             return True
-        before, last = self._replica.table.notified[target], entries[-1].seq
+        before, last = self._replica.state.notified[target], entries[-1].seq
         await self._replica.change(MarkNotified(target, before, last))
         if reason := await self._send(send, target, _describe(entries)):
             log.warning("notification failed", target=redact_target(target), reason=to_text(reason))

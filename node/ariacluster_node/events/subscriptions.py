@@ -334,14 +334,14 @@ class EventHub:
 
     def _fastest(self, count: int) -> list[Task]:
         """Return the fastest downloads of the cluster, the fastest first."""
-        table = self._replica.table
+        state = self._replica.state
         running = (
             (progress.speed, task_id, task)
             for node, (report, _) in self._node_status.reports().items()
             if self._node_status.view(node).online
             for task_id, progress in report.tasks.items()
             if progress.speed
-            and (task := table.tasks.get(task_id)) is not None
+            and (task := state.tasks.get(task_id)) is not None
             and task.state is TaskState.DOWNLOADING
             and (task.node, task.attempt) == (node, progress.attempt)
         )
@@ -377,7 +377,7 @@ class EventHub:
                 self._wake()
 
     def _may_have_changed(self, task_id: str) -> bool:
-        task, sent = self._replica.table.tasks.get(task_id), self._sent_tasks.get(task_id)
+        task, sent = self._replica.state.tasks.get(task_id), self._sent_tasks.get(task_id)
         if task is None:
             return task_id not in self._missing
         if sent is None or task is not sent.task:
@@ -391,7 +391,7 @@ class EventHub:
     def _refresh_tasks(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:
         tasks = []
         for task_id in ids:
-            if (task := self._replica.table.tasks.get(task_id)) is not None:
+            if (task := self._replica.state.tasks.get(task_id)) is not None:
                 tasks.append(task)
                 self._missing.discard(task_id)
             else:

@@ -44,35 +44,35 @@ def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
     return {one.id: max(0, one.free) for one in candidates if not (one.unavailable_reason or one.view.member.witness)}
 
 
-def is_in_progress(table: ClusterState, task: Task, candidates: Iterable[Candidate]) -> bool:
+def is_in_progress(state: ClusterState, task: Task, candidates: Iterable[Candidate]) -> bool:
     """Return whether the locations of a task are about to change without user action."""
-    copies = table.copies_of(task.id)
-    if not copies and task.id not in table.deliveries:
+    copies = state.copies_of(task.id)
+    if not copies and task.id not in state.deliveries:
         return False
     free = free_space(candidates)
-    copy_to, cleanup = plan(table, task, free)
+    copy_to, cleanup = plan(state, task, free)
     active = [copy.spec.node for copy in copies if copy.state not in (*INACTIVE, TaskState.PAUSED)]
     return bool(cleanup) or any(node in free for node in (*active, *(member.id for member in copy_to)))
 
 
-def plan(table: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
+def plan(state: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
     """Decide the next steps. `free`: see `free_space`.
 
     A lost node does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
     """
-    copies = table.copies_of(task.id)
+    copies = state.copies_of(task.id)
     follows = task.size >= MIN_FOLLOWED_BYTES and copies_while_downloading(task.spec)
-    sources = sources_of(task, table.members) if task.state is TaskState.COMPLETED or follows else []
+    sources = sources_of(task, state.members) if task.state is TaskState.COMPLETED or follows else []
     if not sources:
         return Plan([], [Remove(copy.id) for copy in copies])
-    named = targets(ALL if task.spec.copies == ALL else task.spec.deliver_to, table.members.values())
+    named = targets(ALL if task.spec.copies == ALL else task.spec.deliver_to, state.members.values())
     count = max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
     live = _one_per_folder(member for member in sources if not member.lost_since)
 
     cleanup: list[Remove | DropLocation] = []
     occupied, expected = list(sources), list(live)
     for copy in copies:
-        target = table.members.get(copy.spec.node or "")
+        target = state.members.get(copy.spec.node or "")
         automatic = copy.spec.copy_of is not None and copy.spec.copy_of.automatic
         if target is None or _is_among(target, sources) or (automatic and target not in named and len(live) >= count):
             cleanup.append(Remove(copy.id))
@@ -89,16 +89,16 @@ def plan(table: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
     occupied += copy_to
     missing = count - len(expected) - sum(not member.lost_since for member in copy_to)
     if live and missing > 0:
-        with_room = (member for member in table.members.values() if free.get(member.id, -1) >= size_of(task))
+        with_room = (member for member in state.members.values() if free.get(member.id, -1) >= size_of(task))
         copy_to += without_files(with_room)[:missing]
-    return Plan(copy_to, cleanup + _leave_first_node(table, task, named, count, free))
+    return Plan(copy_to, cleanup + _leave_first_node(state, task, named, count, free))
 
 
 def _leave_first_node(
-    table: ClusterState, task: Task, named: Collection[Member], count: int, online: Collection[str]
+    state: ClusterState, task: Task, named: Collection[Member], count: int, online: Collection[str]
 ) -> list[DropLocation]:
     """Delete the files on the node that downloaded them, once all `named` nodes and at least `count` others have them."""
-    holders = holders_of(task, table.members).values()
+    holders = holders_of(task, state.members).values()
     first = [member for member, location in holders if location.key == task.id]
     others = _one_per_folder(member for member, _ in holders if member.id in online and not _is_among(member, first))
     if first and named and len(others) >= count and all(_is_among(member, others) for member in named):

@@ -80,11 +80,11 @@ class CopyScheduler:
         if not self._replica.is_active_leader:
             self._next_full_check = 0.0
             return
-        table, now = self._replica.table, asyncio.get_running_loop().time()
-        free = copy_placement.free_space(decisions.candidates(table, self._node_status.views()))
+        state, now = self._replica.state, asyncio.get_running_loop().time()
+        free = copy_placement.free_space(decisions.candidates(state, self._node_status.views()))
         if now >= self._next_full_check or free.keys() != self._available:
             self._next_full_check, self._available = now + FULL_CHECK_S, set(free)
-            due.update(table.deliveries, table.copied_tasks())
+            due.update(state.deliveries, state.copied_tasks())
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             if not self._replica.is_active_leader:
@@ -98,10 +98,10 @@ class CopyScheduler:
     async def _confirmed(self, command: Command) -> Command | None:
         """Let a command delete files only if another node really has them: a user may have deleted that copy from its disk.
         Return the command, or the one that forgets such a copy, or None to try again."""
-        table = self._replica.table
-        if not isinstance(command, DropLocation) or (task := table.tasks.get(command.task)) is None:
+        state = self._replica.state
+        if not isinstance(command, DropLocation) or (task := state.tasks.get(command.task)) is None:
             return command
-        for member, location in holders_of(task, table.members).values():
+        for member, location in holders_of(task, state.members).values():
             if location.key == command.key or location.node != member.id or member.id not in self._available:
                 continue
             with self._errors.guard(task.id, "confirm"), suppress(AriaClusterError):
@@ -114,11 +114,11 @@ class CopyScheduler:
 
     def _decide(self, task_ids: list[str], free: dict[str, int]) -> list[Command]:
         """Return the commands for these tasks, and subtract their new copies from `free`."""
-        table = self._replica.table
+        state = self._replica.state
         commands: list[Command] = []
-        for task in filter(None, map(table.tasks.get, task_ids)):
+        for task in filter(None, map(state.tasks.get, task_ids)):
             with self._errors.guard(task.id):
-                plan = copy_placement.plan(table, task, free)
+                plan = copy_placement.plan(state, task, free)
                 commands += plan.cleanup
                 for target in plan.copy_to:
                     log.info("copy added", task=task.id, to=target.name)
@@ -142,7 +142,7 @@ class CopyAudit:
         unchecked: list[str] = []
         while True:
             await asyncio.sleep(AUDIT_INTERVAL_S)
-            unchecked = unchecked or list(self._replica.table.deliveries)
+            unchecked = unchecked or list(self._replica.state.deliveries)
             try:
                 for _ in range(min(len(unchecked), TASKS_PER_STEP)):
                     with self._errors.guard(unchecked[-1], "audit"), suppress(AriaClusterError):
@@ -152,7 +152,7 @@ class CopyAudit:
                 log.info("copies not checked", reason=error.detail)
 
     async def _check(self, task_id: str) -> None:
-        task = self._replica.table.tasks.get(task_id)
+        task = self._replica.state.tasks.get(task_id)
         if task is None or not task.spec.copies or len(task.locations) < 2:
             return
         for location in task.locations:

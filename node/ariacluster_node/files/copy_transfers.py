@@ -91,7 +91,7 @@ class FileSender:
             return await content.file.digest("sha256", part.offset, part.length)
 
     async def _open(self, part: FileRange, max_length: int) -> FileContent:
-        task = self._replica.table.tasks.get(part.task_id)
+        task = self._replica.state.tasks.get(part.task_id)
         if task is None:
             raise NotReady("peer.unknown_task")
         self._files.nodes_to_ask(task, relayed=True)
@@ -105,7 +105,7 @@ class FileSender:
         return content
 
     def _upload_limit(self) -> int:
-        member = self._replica.table.members.get(self._replica.node_id)
+        member = self._replica.state.members.get(self._replica.node_id)
         return member.limits.upload_limit if member else 0
 
 
@@ -224,7 +224,7 @@ class FileReceiver:
             error: AriaClusterError = NotFound("failure.copy")
             # A running download may be moving its files into place.
             may_recover = task.state is not TaskState.COMPLETED
-            senders = sources_of(task, self._replica.table.members)
+            senders = sources_of(task, self._replica.state.members)
             for member in sorted(senders, key=lambda member: (member.lost_since > 0, member.id != self._sender)):
                 try:
                     answer = await request(member.api_address)
@@ -239,7 +239,7 @@ class FileReceiver:
             delay = min(2 * delay, MAX_RETRY_DELAY_S)
 
     def _task(self) -> Task:
-        if (task := self._replica.table.tasks.get(self._source)) is None:
+        if (task := self._replica.state.tasks.get(self._source)) is None:
             raise NotFound("refused.no_task", id=self._source)
         return task
 

@@ -59,7 +59,7 @@ class ShareLinks:
             task_id, file, expires_at = _CONTENT.unpack(content)
         except (ValueError, struct.error):
             raise _invalid() from None
-        task = self._replica.table.tasks.get(task_id.hex())
+        task = self._replica.state.tasks.get(task_id.hex())
         if task is None or not hmac.compare_digest(signature, self._sign(content, task)):
             raise _invalid()
         if expires_at * 1000 <= self._clock.now():

@@ -93,7 +93,7 @@ class TaskFiles:
                     continue
                 with suppress(Unavailable):
                     return await self._peers.fetch_files(self._address_of(node), task.id)
-        if sources := sources_of(task, self._replica.table.members):
+        if sources := sources_of(task, self._replica.state.members):
             return self._known_files(task, sources[0].id)
         return TaskFilesResource(id=task.id, complete=task.state is TaskState.COMPLETED, online=False)
 
@@ -103,7 +103,7 @@ class TaskFiles:
         `NotFound` if there are no files, `Unavailable` if all their nodes are offline.
         """
         me = self._replica.node_id
-        nodes = [member.id for member in sources_of(task, self._replica.table.members)]
+        nodes = [member.id for member in sources_of(task, self._replica.state.members)]
         if relayed and me not in nodes:
             raise NotReady("file_error.moved")
         if task.state not in WITH_FILES:
@@ -116,9 +116,9 @@ class TaskFiles:
         return sorted(online, key=lambda node: node != me)
 
     def name_at(self, task: Task, node: str, index: int) -> str:
-        """Return the name of a file on that node. Empty if only that node knows it: the table has the first files of a
+        """Return the name of a file on that node. Empty if only that node knows it: the state has the first files of a
         completed task."""
-        holder = holders_of(task, self._replica.table.members).get(node)
+        holder = holders_of(task, self._replica.state.members).get(node)
         files = result_at(task, holder.location).files if holder else ()
         return files[index - 1].path.rsplit("/", 1)[-1] if index <= len(files) else ""
 
@@ -178,7 +178,7 @@ class TaskFiles:
         ]
 
     async def _published(self, task: Task) -> list[PublishedFile]:
-        holder = holders_of(task, self._replica.table.members).get(self._replica.node_id)
+        holder = holders_of(task, self._replica.state.members).get(self._replica.node_id)
         if holder is None:
             return []
         if holder.location.node == holder.member.id:
@@ -198,7 +198,7 @@ class TaskFiles:
         return _numbered(task, await self._published(task), index)
 
     def _known_files(self, task: Task, node: str) -> TaskFilesResource:
-        """Return what the replicated table has about the files of another node."""
+        """Return what the replicated state has about the files of another node."""
         result = task.result or Result(total_bytes=0, file_count=0)
         files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(result.files, 1)]
         listing = self._listing(task, node, files, result.file_count, result.total_bytes)
@@ -208,10 +208,10 @@ class TaskFiles:
     def _listing(
         self, task: Task, node: str, files: list[TaskFileResource], file_count: int, total_bytes: int
     ) -> TaskFilesResource:
-        member = self._replica.table.members.get(node)
+        member = self._replica.state.members.get(node)
         return TaskFilesResource(
             id=task.id,
-            node=NamedId(node, self._replica.table.name_of(node)),
+            node=NamedId(node, self._replica.state.name_of(node)),
             folder=member.download_folder if member else "",
             complete=task.state is TaskState.COMPLETED,
             file_count=file_count,
@@ -221,7 +221,7 @@ class TaskFiles:
 
     async def _wait_for(self, task: Task, file: TaskFileResource, offset: int) -> int:
         while True:
-            current = self._replica.table.tasks.get(task.id)
+            current = self._replica.state.tasks.get(task.id)
             if current is None or current.attempt != task.attempt or current.state not in WITH_FILES:
                 raise Unavailable("file_error.stopped", name=file.name)
             if current.state is TaskState.COMPLETED:
@@ -236,12 +236,12 @@ class TaskFiles:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _address_of(self, node: str) -> str:
-        if (member := self._replica.table.members.get(node)) is None:
+        if (member := self._replica.state.members.get(node)) is None:
             raise self._unreachable(node)
         return member.api_address
 
     def _unreachable(self, node: str) -> Unavailable:
-        if node not in self._replica.table.members:
+        if node not in self._replica.state.members:
             return Unavailable("file_error.node_removed")
         seen = self._cluster_status.node(node)
         return Unavailable(offline_message(seen.name, seen.last_seen))

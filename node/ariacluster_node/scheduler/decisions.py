@@ -68,34 +68,34 @@ LONG_HOLD_MS = 10_000
 """If an origin is on hold for longer than this, its waiting tasks give up their slots."""
 
 
-def candidates(table: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
+def candidates(state: ClusterState, nodes: Iterable[NodeView]) -> list[Candidate]:
     """Return the members with their load as placement sees it."""
     views = list(nodes)
     fastest = max((view.report.peak_speed for view in views if view.report), default=0)
     return [
         candidate(
             view,
-            load=table.load_of(view.member.id),
-            unwritten=table.expected_bytes(view.member.id) - _received_bytes(table, view),
-            last_assignment=table.last_assignment_of(view.member.id),
-            settings=table.settings,
+            load=state.load_of(view.member.id),
+            unwritten=state.expected_bytes(view.member.id) - _received_bytes(state, view),
+            last_assignment=state.last_assignment_of(view.member.id),
+            settings=state.settings,
             fastest=fastest,
-            unsized=table.unsized_count(view.member.id),
+            unsized=state.unsized_count(view.member.id),
         )
         for view in views
     ]
 
 
-def _received_bytes(table: ClusterState, view: NodeView) -> int:
+def _received_bytes(state: ClusterState, view: NodeView) -> int:
     """Return the bytes that the node already has of its tasks of known size."""
     if (report := view.report) is None:
         return 0
-    here = (task for task_id in report.tasks if (task := table.tasks.get(task_id)))
+    here = (task for task_id in report.tasks if (task := state.tasks.get(task_id)))
     return sum(task.size - _unwritten_bytes(task, report) for task in here if task.assigned_to == view.member.id)
 
 
 def decide(
-    table: ClusterState, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
+    state: ClusterState, nodes: Iterable[NodeView], now: int, *, node_timeout: float, guard: TaskGuard = nullcontext
 ) -> list[Command]:
     """Return the commands to propose now (`now` in ms, `node_timeout` in seconds), at most `MAX_COMMANDS`; call again
     for more.
@@ -103,28 +103,28 @@ def decide(
     The cost grows with the number of assignments times nodes and with the number of distinct requirements, not with the
     number of tasks.
     """
-    return _Decision(table, nodes, now, node_timeout, guard).commands()
+    return _Decision(state, nodes, now, node_timeout, guard).commands()
 
 
 class _Decision:
     """One decision. It keeps track of its own assignments, which the state does not have yet."""
 
     def __init__(
-        self, table: ClusterState, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
+        self, state: ClusterState, nodes: Iterable[NodeView], now: int, node_timeout: float, guard: TaskGuard
     ) -> None:
         self._guard = guard
-        self._table = table
+        self._state = state
         self._now = now
-        self._strategy = table.settings.strategy
+        self._strategy = state.settings.strategy
         self._views = {view.member.id: view for view in nodes}
         self._lost = {
             node for node, view in self._views.items() if view.silent_for is not None and view.silent_for > node_timeout
         }
-        available = candidates(table, self._views.values())
+        available = candidates(state, self._views.values())
         self._nodes = {c.id: c for c in available if c.id not in self._lost}
         self._opened: dict[str, int] = {}
         self._probed: set[tuple[str, str]] = set()
-        self._assignments = table.assignments
+        self._assignments = state.assignments
         self._lengths: dict[str, _Lengths] = {}
 
     def commands(self) -> list[Command]:
@@ -145,7 +145,7 @@ class _Decision:
     def _release(self) -> Iterator[Command]:
         """Release the tasks of lost nodes. If this leader has never heard from a node, `silent_for` is None and the node
         gets more time."""
-        for node in self._table.busy_nodes():
+        for node in self._state.busy_nodes():
             view = self._views.get(node)
             if view is not None and node not in self._lost:
                 continue
@@ -153,7 +153,7 @@ class _Decision:
             reason = "released.left"
             if view:
                 reason = message("released.silent", node=view.member.name, seconds=round(silent))
-            for task in self._table.assigned_to(node):
+            for task in self._state.assigned_to(node):
                 with self._guard(task.id):
                     crashed = view is not None and view.vanished and not self._had_network_problem(task)
                     yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
@@ -173,7 +173,7 @@ class _Decision:
         """Continue from the partial data of nodes that are back, if they have more than the current attempt."""
         for node, view in self._views.items():
             for task_id, size in view.report.spares.items() if view.report and view.online else ():
-                task = self._table.tasks.get(task_id)
+                task = self._state.tasks.get(task_id)
                 with self._guard(task_id):
                     if task and task.assigned_to and node in task.spare_nodes and size > self._expected_bytes(task):
                         yield UseSpare(task.id, task.attempt, node)
@@ -190,11 +190,11 @@ class _Decision:
 
     def _unblock(self) -> Iterator[Command]:
         """Release tasks that nodes have not started and cannot start yet, so that others can use the slots."""
-        held = {origin for origin, hold in self._table.holds.items() if hold.until > self._now + LONG_HOLD_MS}
-        for c in self._nodes.values() if held or self._table.outages else ():
-            for task in self._table.idle_at(c.id) if c.view.online else ():
+        held = {origin for origin, hold in self._state.holds.items() if hold.until > self._now + LONG_HOLD_MS}
+        for c in self._nodes.values() if held or self._state.outages else ():
+            for task in self._state.idle_at(c.id) if c.view.online else ():
                 with self._guard(task.id):
-                    outage = self._table.outage_of(c.id, origins_of(task.spec))
+                    outage = self._state.outage_of(c.id, origins_of(task.spec))
                     if outage is not None and outage.until > self._now + LONG_HOLD_MS:
                         reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
@@ -205,27 +205,27 @@ class _Decision:
     def _evacuate(self) -> Iterator[Command]:
         """Move tasks with their partial data from nodes that are draining, failing or running out of disk space."""
         for node, view in self._views.items():
-            if node in self._lost or not view.online or view.report is None or not self._table.load_of(node):
+            if node in self._lost or not view.online or view.report is None or not self._state.load_of(node):
                 continue
             if view.member.drain_until is not None:
                 yield from self._drain(view, view.member.drain_until)
             elif view.report.evacuate and view.report.problem:
-                for task in self._table.assigned_to(node):
+                for task in self._state.assigned_to(node):
                     why = message("unavailable.problem", node=view.member.name, problem=view.report.problem)
                     yield from self._move_away(_with_expected_size(task, view.report), why)
             elif view.report.evacuate:
                 yield from self._rebalance(view, view.report)
 
     def _drain(self, view: NodeView, until: int) -> Iterator[Command]:
-        for task in self._table.assigned_to(view.member.id):
+        for task in self._state.assigned_to(view.member.id):
             begun = task.state is TaskState.DOWNLOADING
             if not (begun and (self._now < until or self._is_nearly_done(view, task))):
                 yield from self._move_away(task, message("unavailable.draining", node=view.member.name))
 
     def _rebalance(self, view: NodeView, report: StatusReport) -> Iterator[Command]:
         """Move the tasks that will not fit on the disk: those that need most first, those of unknown size last."""
-        missing = [(_unwritten_bytes(task, report), task.id, task) for task in self._table.assigned_to(view.member.id)]
-        spare = report.disk_free - self._table.settings.min_free - sum(size for size, *_ in missing)
+        missing = [(_unwritten_bytes(task, report), task.id, task) for task in self._state.assigned_to(view.member.id)]
+        spare = report.disk_free - self._state.settings.min_free - sum(size for size, *_ in missing)
         why = message("unavailable.disk", node=view.member.name, size=format_size(report.disk_free))
         for size, _, task in sorted(missing, reverse=True):
             if spare < 0 and (size or not task.size):
@@ -261,15 +261,15 @@ class _Decision:
     def _overtake(self) -> Iterator[Command]:
         """Assign tasks beyond the prefetch limit to nodes where tasks of lower priority wait. Those stay: aria2 may start
         them at any moment, and their links may work only once."""
-        last_idle = (task for node in self._nodes if (task := next(self._table.idle_at(node), None)))
-        if not any(self._table.queue.has_above(task.spec.priority) for task in last_idle):
+        last_idle = (task for node in self._nodes if (task := next(self._state.idle_at(node), None)))
+        if not any(self._state.queue.has_above(task.spec.priority) for task in last_idle):
             return
-        walk = self._table.queue.walk(self._now)
+        walk = self._state.queue.walk(self._now)
         for place in islice(walk, MAX_LOOKAHEAD):
             if not any(c.matches(place.requirements) for c in self._nodes.values()):
                 walk.skip_group(place.requirements)
                 continue
-            task = self._table.tasks[place.task_id]
+            task = self._state.tasks[place.task_id]
             with self._guard(task.id):
                 connections = self._connections(task, place.origins)
                 if connections is None or self._may_return(task.data_node):
@@ -279,16 +279,16 @@ class _Decision:
                     yield self._assignment(task, place.origins, choice, connections)
 
     def _may_overtake(self, task: Task, c: Candidate) -> bool:
-        overtaken = len(list(takewhile(partial(overtakes, task), self._table.idle_at(c.id))))
+        overtaken = len(list(takewhile(partial(overtakes, task), self._state.idle_at(c.id))))
         limit = c.slots + min(MAX_PREFETCH_TASKS, OVERTAKING_TASKS + c.completions_within(PREFETCH_S))
         return not c.unavailable_reason and overtaken > 0 and c.load - overtaken < limit
 
     def _assign(self) -> Iterator[Command]:
         if not any(c.is_available for c in self._nodes.values()):
             return
-        walk = self._table.queue.walk(self._now)
+        walk = self._state.queue.walk(self._now)
         for place in walk:
-            task = self._table.tasks[place.task_id]
+            task = self._state.tasks[place.task_id]
             with self._guard(task.id):
                 connections = self._connections(task, place.origins)
                 if connections is None:
@@ -298,7 +298,7 @@ class _Decision:
                     continue
                 choice = self._choose(task, place.origins, self._nodes.values())
                 if choice is None:
-                    if self._table.outages.keys().isdisjoint(place.origins):
+                    if self._state.outages.keys().isdisjoint(place.origins):
                         # No node can take this task, so none can take others with the same requirements.
                         walk.skip_group(place.requirements)
                     else:
@@ -317,13 +317,13 @@ class _Decision:
 
     def _choose(self, task: Task, origins: Origins, nodes: Collection[Candidate]) -> Choice | None:
         """Return the best node that can reach the task's servers; if none is known to, one that may test it."""
-        if not self._table.outages:
+        if not self._state.outages:
             return choose(task, nodes, self._strategy)
         access = {c: self._access(c, origins) for c in self._nodes}
         free = [c for c in nodes if access[c.id] is Access.FREE]
         probes = [c for c in nodes if access[c.id] is Access.PROBE]
         if task.data_node in access and access[task.data_node] is not Access.FREE:
-            outage = self._table.outage_of(task.data_node, origins)
+            outage = self._state.outage_of(task.data_node, origins)
             if outage is not None and outage.consecutive_failures < FAILURES_TO_MOVE:
                 free, probes = [], [c for c in probes if c.id == task.data_node]
         choice = choose(task, free, self._strategy)
@@ -335,7 +335,7 @@ class _Decision:
         """Return the node's access to the origins, including probes assigned in this decision."""
         if self._probed and any((node, origin) in self._probed for origin in origins):
             return Access.NONE
-        return self._table.access_of(node, origins, self._now)
+        return self._state.access_of(node, origins, self._now)
 
     def _record(self, node: str, task: Task) -> None:
         self._assignments += 1
@@ -345,10 +345,10 @@ class _Decision:
 
     def _connections(self, task: Task, origins: Origins) -> int | None:
         """Return `allowed_connections`, or None while an origin is on hold."""
-        if any((hold := self._table.holds.get(origin)) and hold.until > self._now for origin in origins):
+        if any((hold := self._state.holds.get(origin)) and hold.until > self._now for origin in origins):
             return None
         return allowed_connections(
-            task.spec, self._table.settings, lambda o: self._table.connections_to(o) + self._opened.get(o, 0)
+            task.spec, self._state.settings, lambda o: self._state.connections_to(o) + self._opened.get(o, 0)
         )
 
     def _balance(self) -> Iterator[Command]:
@@ -356,7 +356,7 @@ class _Decision:
         them to a shorter queue. Tasks with partial data stay, and no task moves to a node that suits it less."""
         waiting = {c.id: over for c in self._nodes.values() if c.view.online and (over := self._long_waiting(c)) > 0}
         for node in sorted(waiting, key=lambda node: (-self._nodes[node].busy_for, node)):
-            idle = islice(self._table.idle_at(node), waiting[node])
+            idle = islice(self._state.idle_at(node), waiting[node])
             while (others := self._find_targets(here := self._nodes[node])) and (task := next(idle, None)):
                 # A task that moves just as it starts is requested twice, and its link may work only once.
                 has_waited = abs(self._now - task.updated_at) >= SOON_S * 1000
@@ -368,7 +368,7 @@ class _Decision:
 
     def _find_targets(self, here: Candidate) -> list[Candidate]:
         """Return the nodes that could take tasks waiting at `here`, the least busy first."""
-        nothing_pending = not self._table.queue.ready
+        nothing_pending = not self._state.queue.ready
         others = (
             c
             for c in self._nodes.values()
@@ -387,7 +387,7 @@ class _Decision:
         unknown, a free slot decides."""
         if penalties(task, c) > penalties(task, here):
             return False
-        if not task.size or self._table.unsized_count(here.id) or self._table.unsized_count(c.id):
+        if not task.size or self._state.unsized_count(here.id) or self._state.unsized_count(c.id):
             return c.has_free_slot
         done_here, done_there = (
             self._seconds_until_done(here, task),
@@ -402,12 +402,12 @@ class _Decision:
         The task itself is included only if it is assigned there."""
         lengths = self._lengths.get(c.id)
         if lengths is None:
-            lengths = self._lengths[c.id] = _Lengths(_remaining_bytes(one, c) for one in self._table.assigned_to(c.id))
+            lengths = self._lengths[c.id] = _Lengths(_remaining_bytes(one, c) for one in self._state.assigned_to(c.id))
         return lengths.up_to(task.size) / c.rate
 
     def _long_waiting(self, c: Candidate) -> int:
         """Return how many tasks will wait there for longer than `SOON_S`."""
-        waiting = min(self._table.load_of(c.id) - c.slots, self._table.idle_count(c.id))
+        waiting = min(self._state.load_of(c.id) - c.slots, self._state.idle_count(c.id))
         running = c.view.report.tasks.values() if c.view.report and waiting > 0 else ()
         # Twice the time, because the report is up to a second old.
         ending = sum(0 < one.total <= one.completed + 2 * SOON_S * one.speed for one in running)

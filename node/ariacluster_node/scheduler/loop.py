@@ -60,21 +60,21 @@ class TaskScheduler:
 
     def _pause(self) -> float:
         """Return the seconds until the next round. Tasks that are due but have no node yet wait for an event instead."""
-        table = self._replica.table
-        if not table.by_state[TaskState.PENDING] and not table.busy_nodes():
+        state = self._replica.state
+        if not state.by_state[TaskState.PENDING] and not state.busy_nodes():
             return IDLE_INTERVAL_S
-        due, now = table.queue.next_due(), self._clock.now()
+        due, now = state.queue.next_due(), self._clock.now()
         return min(SCHEDULE_INTERVAL, (due - now) / 1000) if due is not None and due > now else SCHEDULE_INTERVAL
 
     def _decide(self) -> list[Command]:
-        table = self._replica.table
-        node_timeout = self._node_timeout if table.settings.node_timeout is None else table.settings.node_timeout
+        state = self._replica.state
+        node_timeout = self._node_timeout if state.settings.node_timeout is None else state.settings.node_timeout
         now = self._clock.now()
-        if rewind := deadlines.check(table, now):
-            log.warning("time went back, correcting deadlines", seconds=(table.latest_at - now) // 1000)
+        if rewind := deadlines.check(state, now):
+            log.warning("time went back, correcting deadlines", seconds=(state.latest_at - now) // 1000)
             return [rewind]
         return decisions.decide(
-            table, self._node_status.views(), now, node_timeout=node_timeout, guard=self._errors.guard
+            state, self._node_status.views(), now, node_timeout=node_timeout, guard=self._errors.guard
         )
 
     async def _propose(self, commands: list[Command]) -> None:
@@ -94,7 +94,7 @@ class TaskScheduler:
                         task=command.task,
                         attempt=command.attempt,
                         source=previous_nodes[command.task],
-                        to=self._replica.table.name_of(command.node),
+                        to=self._replica.state.name_of(command.node),
                         why=to_text(command.reason),
                     )
                 case Release():
@@ -108,5 +108,5 @@ class TaskScheduler:
 
     def _node_of(self, task_id: str) -> str:
         """Return the name of the task's node."""
-        task = self._replica.table.tasks.get(task_id)
-        return self._replica.table.name_of(task.node) if task and task.node else ""
+        task = self._replica.state.tasks.get(task_id)
+        return self._replica.state.name_of(task.node) if task and task.node else ""

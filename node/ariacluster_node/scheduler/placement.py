@@ -314,32 +314,32 @@ def _delay_reason(task: Task, now: int) -> str:
     )
 
 
-def origin_wait_reason(table: ClusterState, task: Task, now: int) -> str:
+def origin_wait_reason(state: ClusterState, task: Task, now: int) -> str:
     """Return why the task's origins cannot be used now, as a sentence, or empty if they can."""
-    if unreachable := _unreachable_reason(table, task, now):
+    if unreachable := _unreachable_reason(state, task, now):
         return unreachable
     for origin in origins_of(task.spec):
-        if (hold := table.holds.get(origin)) and hold.until > now:
+        if (hold := state.holds.get(origin)) and hold.until > now:
             return message("waiting.throttled", server=origin, time=format_wait((hold.until - now) / 1000))
-        limit = table.settings.limit_of(origin)
-        if limit and table.connections_to(origin) >= limit:
+        limit = state.settings.limit_of(origin)
+        if limit and state.connections_to(origin) >= limit:
             return message("waiting.limit", server=origin, n=limit)
     return ""
 
 
-def _unreachable_reason(table: ClusterState, task: Task, now: int) -> str:
+def _unreachable_reason(state: ClusterState, task: Task, now: int) -> str:
     """Return a sentence if no node can reach the task's servers, with the time of the next attempt."""
-    if not table.outages:
+    if not state.outages:
         return ""
     origins, spec = origins_of(task.spec), task.spec
     matching = [
         m
-        for m in table.members.values()
+        for m in state.members.values()
         if not (m.witness or m.lost_since or m.vote_released) and m.may_run(spec.node, spec.tags.items())
     ]
-    if not matching or any(table.access_of(m.id, origins, now) is not Access.NONE for m in matching):
+    if not matching or any(state.access_of(m.id, origins, now) is not Access.NONE for m in matching):
         return ""
-    next_try = min((one.until for o in origins for one in table.outages[o].values() if one.until > now), default=now)
-    if any(table.probes(m.id, origins) for m in matching) or next_try <= now:
+    next_try = min((one.until for o in origins for one in state.outages[o].values() if one.until > now), default=now)
+    if any(state.probes(m.id, origins) for m in matching) or next_try <= now:
         return message("waiting.probe", servers=origins)
     return message("waiting.unreachable", servers=origins, time=format_wait((next_try - now) / 1000))

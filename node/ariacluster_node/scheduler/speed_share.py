@@ -89,11 +89,11 @@ class SpeedShares:
             self._received_at = self._clock.monotonic()
 
     def _limit(self) -> int:
-        settings = self._replica.table.settings
+        settings = self._replica.state.settings
         return current_limit(settings, week_minute(self._clock.now(), settings.time_zone))
 
     def _equal_share(self, limit: int) -> int:
-        workers = sum(not member.witness for member in self._replica.table.members.values())
+        workers = sum(not member.witness for member in self._replica.state.members.values())
         return max(1, limit // max(1, workers))
 
     def _divide(self, limit: int) -> None:

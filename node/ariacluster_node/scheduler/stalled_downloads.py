@@ -40,15 +40,15 @@ class StallTracker:
         return now - last_at
 
     def release_slots(
-        self, table: ClusterState, node: str, running: Mapping[AttemptRef, Download], now: float
+        self, state: ClusterState, node: str, running: Mapping[AttemptRef, Download], now: float
     ) -> list[Withdraw]:
         """Return commands that free one slot for each waiting task, beginning with the download that stalled first."""
-        timeout = table.settings.stall_timeout
+        timeout = state.settings.stall_timeout
         stalled = {ref: seconds for ref in running if (seconds := self.stalled_for(ref, now)) >= timeout}
-        member = table.members.get(node)
-        if not stalled or member is None or len(running) < table.settings.slots_of(member):
+        member = state.members.get(node)
+        if not stalled or member is None or len(running) < state.settings.slots_of(member):
             return []
-        longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[: _count_waiting(table, member)]
+        longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[: _count_waiting(state, member)]
         return [
             Withdraw(
                 ref.task_id, ref.attempt, stall_reason(stalled[ref], running[ref].connections), round(timeout * 1000)
@@ -57,9 +57,9 @@ class StallTracker:
         ]
 
 
-def _count_waiting(table: ClusterState, member: Member) -> int:
+def _count_waiting(state: ClusterState, member: Member) -> int:
     """Return how many tasks wait for a slot of this node. Unassigned tasks count as one, so that slots are released
     one at a time."""
-    return table.idle_count(member.id) or int(
-        any(member.may_run(group.node, group.tags) for group in table.queue.groups)
+    return state.idle_count(member.id) or int(
+        any(member.may_run(group.node, group.tags) for group in state.queue.groups)
     )

@@ -56,14 +56,14 @@ def parse_rules(text: str) -> list[Rule]:
     return rules
 
 
-def with_defaults(spec: TaskSpec, table: ClusterState) -> TaskSpec:
+def with_defaults(spec: TaskSpec, state: ClusterState) -> TaskSpec:
     """Return a new task with its own delivery, else with that of the first rule for one of its tags, else with that of the
     settings. Raises `InvalidInput` if its own matches no node."""
     if spec.deliver_to is not None:
-        check_target(spec.deliver_to, table.members.values())
+        check_target(spec.deliver_to, state.members.values())
         return spec
     tags = spec.prefer_tags | spec.tags
-    for rule in parse_rules(table.settings.delivery_rules) if tags else ():
+    for rule in parse_rules(state.settings.delivery_rules) if tags else ():
         if tags.get(rule.key) == rule.value:
             return msgspec.structs.replace(spec, deliver_to=rule.deliver_to, copies=spec.copies or rule.copies)
-    return msgspec.structs.replace(spec, deliver_to=table.settings.deliver_to)
+    return msgspec.structs.replace(spec, deliver_to=state.settings.deliver_to)

@@ -73,27 +73,27 @@ EVENTS_PER_COMMAND = 8
 """An event has less than 4 KB."""
 
 
-def export_commands(table: ClusterState, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
-    """Return the commands that import everything in `table`, the state of the cluster `cluster_id`, into another
+def export_commands(state: ClusterState, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
+    """Return the commands that import the whole state of the cluster `cluster_id` into another
     cluster. `recovered`: that one replaces it, and continues its history.
 
     Proposing them again, also by another member, changes nothing. Members come first, because tasks refer to them; the
     `RecordMerge` commands come last, because they say that everything is there.
     """
-    yield from (ImportMember(member, cluster_id) for member in table.members.values())
-    yield ImportCluster(cluster_id, table.settings, table.history.seq if recovered else None)
+    yield from (ImportMember(member, cluster_id) for member in state.members.values())
+    yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None)
     if recovered:
         # Imported tasks get new numbers, so `seqs` would name the wrong ones.
-        events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(table.history.entries))
+        events = (msgspec.structs.replace(entry, seqs=b"") for entry in reversed(state.history.entries))
         while entries := tuple(islice(events, EVENTS_PER_COMMAND)):
             yield ImportHistory(entries)
-    yield from map(ImportUsage, table.usage.values())
-    removed = tuple(table.removed_ids.items())
+    yield from map(ImportUsage, state.usage.values())
+    removed = tuple(state.removed_ids.items())
     for start in range(0, len(removed), REMOVALS_PER_COMMAND):
         part = removed[start : start + REMOVALS_PER_COMMAND]
         yield ImportRemovals(tuple(task for task, _ in part), {task: node for task, node in part if node})
-    for task_id in table.order.values():
-        yield ImportTask(table.tasks[task_id])
-    closed = table.successor is not None
-    for merged_cluster, complete in (table.merged_clusters | {cluster_id: closed}).items():
+    for task_id in state.order.values():
+        yield ImportTask(state.tasks[task_id])
+    closed = state.successor is not None
+    for merged_cluster, complete in (state.merged_clusters | {cluster_id: closed}).items():
         yield RecordMerge(merged_cluster, complete)

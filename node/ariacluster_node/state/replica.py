@@ -70,10 +70,10 @@ MAX_IN_FLIGHT = 8
 
 
 class Replica:
-    """This node's copy of the cluster state. Read `table` anywhere, but change it only by proposing commands."""
+    """This node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands."""
 
     def __init__(self, node_id: str, clock: Clock) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.node_id = node_id
         self._clock = clock
         self._consensus: Consensus | None = None
@@ -81,8 +81,8 @@ class Replica:
         self._watchers: list[Callable[[ApplyResult | None], None]] = []
         self._commit_watchers: list[Callable[[float], None]] = []
         self.import_done = True
-        """Whether the table contains the state that this node brings from its previous cluster. Until then, a task missing
-        from the table may still exist."""
+        """Whether the state includes the tasks that this node brings from its previous cluster. Until then, a task missing
+        from the state may still exist."""
         self.knows_time = asyncio.Event()
         """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
         time becomes part of deadlines."""
@@ -99,7 +99,7 @@ class Replica:
             # No node can read it, so skipping it keeps the copies equal.
             log.error("log entry skipped", index=index, reason=error.detail)
             return
-        applied = apply(self.table, proposal)
+        applied = apply(self.state, proposal)
         if applied.faults:
             log.error(
                 "commands failed because of a bug, please report it",
@@ -116,23 +116,23 @@ class Replica:
         return log_codec.command_version_of(payload) <= COMMAND_VERSION
 
     def snapshot(self) -> Callable[[], Iterable[bytes]]:
-        taken = snapshot.take(self.table)
+        taken = snapshot.take(self.state)
         return lambda: log_codec.encode_snapshot(taken)
 
     def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
-        table = log_codec.decode_snapshot(chunks)
-        return lambda: self._replace(table)
+        state = log_codec.decode_snapshot(chunks)
+        return lambda: self._replace(state)
 
-    def _replace(self, table: ClusterState) -> None:
-        old, self.table = self.table, table
+    def _replace(self, state: ClusterState) -> None:
+        old, self.state = self.state, state
         if old.tasks:
             # Deallocating 100,000 tasks at once would block the event loop. `clear` releases them gradually.
             asyncio.get_running_loop().run_in_executor(None, old.clear)
-        for proposal_id in [known for known in self._waiting if known in self.table.recent_proposals]:
+        for proposal_id in [known for known in self._waiting if known in self.state.recent_proposals]:
             # The snapshot contains this node's proposal, so `apply` won't be called for it.
             waiter = self._waiting.pop(proposal_id)
             if not waiter.done():
-                waiter.set_result(self.table.recent_proposals[proposal_id])
+                waiter.set_result(self.state.recent_proposals[proposal_id])
         self._notify(None)
 
     # -- for the services -----------------------------------------------------------------------------------------
@@ -145,11 +145,11 @@ class Replica:
         self._consensus = None
 
     def clear(self) -> None:
-        """Start with an empty table, for another cluster."""
+        """Start with an empty state, for another cluster."""
         self._replace(ClusterState())
 
     def watch(self, callback: Callable[[ApplyResult | None], None]) -> None:
-        """Call `callback` after every applied proposal, and with None after the whole table was replaced."""
+        """Call `callback` after every applied proposal, and with None after the whole state was replaced."""
         self._watchers.append(callback)
 
     def on_commit(self, callback: Callable[[float], None]) -> None:
@@ -181,7 +181,7 @@ class Replica:
 
     def is_assigned_here(self, task: Task) -> bool:
         """Return whether this attempt of the task is still assigned to this node."""
-        current = self.table.tasks.get(task.id)
+        current = self.state.tasks.get(task.id)
         return current is not None and current.attempt == task.attempt and current.assigned_to == self.node_id
 
     def quorum_lost(self) -> str:
@@ -189,7 +189,7 @@ class Replica:
         status = self.status
         if status is None or status.has_quorum or not status.voters:
             return ""
-        names = [self.table.name_of(node) for node in status.missing]
+        names = [self.state.name_of(node) for node in status.missing]
         if not names:
             return message("cluster.no_majority_some", n=len(status.voters))
         return message("cluster.no_majority", nodes=names, n=len(status.voters))
@@ -202,7 +202,7 @@ class Replica:
         return status is None or status.leader is None or not is_caught_up
 
     async def sync(self, *, timeout: float = SYNC_TIMEOUT) -> None:
-        """Return once the table includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
+        """Return once the state includes everything committed before this call. Raises `NoQuorum`, `NoLeader`, `NotReady`
         or `UnknownOutcome` if that can't be confirmed in time."""
         if not self.import_done:
             raise NotReady("cluster.not_current")
@@ -264,7 +264,7 @@ class Replica:
         self._check_supported(commands)
         outcomes: list[Outcome] = []
         now = self._clock.now()
-        for proposal, payload in self._parts(tuple(with_verdict(self.table, command, now) for command in commands)):
+        for proposal, payload in self._parts(tuple(with_verdict(self.state, command, now) for command in commands)):
             try:
                 outcomes += await self._commit(proposal, payload, timeout)
             except Unavailable:
@@ -324,7 +324,7 @@ class Replica:
     def _check_supported(self, commands: Sequence[Command]) -> None:
         """Raise an error that names the outdated members. The leader checks again; see `supports`."""
         needed = required_version(commands)
-        behind = [member.name for member in self.table.members.values() if member.command_version < needed]
+        behind = [member.name for member in self.state.members.values() if member.command_version < needed]
         if behind:
             raise UnsupportedCommand("cluster.old_nodes", nodes=behind, needed=needed)
 
@@ -401,11 +401,11 @@ class Replica:
             try:
                 watcher(applied)
             except Exception:
-                log.exception("table listener failed, restarting it")
+                log.exception("state listener failed, restarting it")
                 try:
                     watcher(None)
                 except Exception:
-                    log.exception("table listener failed again")
+                    log.exception("state listener failed again")
 
 
 def _unconfirmed() -> UnknownOutcome:

@@ -117,27 +117,27 @@ class UnknownSchema(AriaClusterError):
     code, title = "unknown_schema", "Unsupported snapshot version"
 
 
-def take(table: ClusterState) -> Snapshot:
+def take(state: ClusterState) -> Snapshot:
     """Copy the state. Takes a few milliseconds for 100,000 tasks; the rest can be done in another thread."""
     return Snapshot(
-        next_seq=table.next_seq,
-        tasks=table.tasks.copy(),
-        members=table.members.copy(),
-        recent_proposals=table.recent_proposals.copy(),
-        removed_ids=table.removed_ids.copy(),
-        merged_clusters=table.merged_clusters.copy(),
-        command_version=table.command_version,
-        settings=table.settings,
-        holds=table.holds.copy(),
-        latest_submit_at=table.latest_submit_at,
-        term=table.term,
-        events=tuple(table.history.entries),
-        last_event=table.history.seq,
-        successor=table.successor,
-        outages=table.outages.copy(),
-        notified=table.notified,
-        usage=table.usage,
-        latest_at=table.latest_at,
+        next_seq=state.next_seq,
+        tasks=state.tasks.copy(),
+        members=state.members.copy(),
+        recent_proposals=state.recent_proposals.copy(),
+        removed_ids=state.removed_ids.copy(),
+        merged_clusters=state.merged_clusters.copy(),
+        command_version=state.command_version,
+        settings=state.settings,
+        holds=state.holds.copy(),
+        latest_submit_at=state.latest_submit_at,
+        term=state.term,
+        events=tuple(state.history.entries),
+        last_event=state.history.seq,
+        successor=state.successor,
+        outages=state.outages.copy(),
+        notified=state.notified,
+        usage=state.usage,
+        latest_at=state.latest_at,
     )
 
 
@@ -164,7 +164,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         days=len(snapshot.usage),
         latest_at=snapshot.latest_at,
     )
-    # Tasks enter the table in the order of their seq and change in place, so the dict has that order by itself.
+    # Tasks enter the state in the order of their seq and change in place, so the dict has that order by itself.
     for tasks in _batches(snapshot.tasks.values()):
         yield TasksPart(tasks)
     for remembered in _batches(snapshot.recent_proposals.items()):
@@ -186,52 +186,52 @@ def restore(written: Iterable[Part]) -> ClusterState:
         raise ValueError("The snapshot is damaged: its head is missing.")
     if head.schema != SCHEMA:
         raise unknown_schema(head.schema)
-    table = ClusterState()
-    table.members = {member.id: member for member in head.members}
-    table.merged_clusters = dict(head.merged_clusters)
-    table.command_version = head.command_version
-    table.settings = head.settings
-    table.holds = dict(head.holds)
-    table.latest_submit_at = head.latest_submit_at
-    table.latest_at = head.latest_at
-    table.term = head.term
-    table.history.seq = head.last_event
-    table.successor = head.successor
-    table.outages = dict(head.outages)
-    table.notified = head.notified
-    table.next_seq = head.next_seq
+    state = ClusterState()
+    state.members = {member.id: member for member in head.members}
+    state.merged_clusters = dict(head.merged_clusters)
+    state.command_version = head.command_version
+    state.settings = head.settings
+    state.holds = dict(head.holds)
+    state.latest_submit_at = head.latest_submit_at
+    state.latest_at = head.latest_at
+    state.term = head.term
+    state.history.seq = head.last_event
+    state.successor = head.successor
+    state.outages = dict(head.outages)
+    state.notified = head.notified
+    state.next_seq = head.next_seq
     for part in remaining:
         match part:
             case TasksPart(tasks):
                 for task in tasks:
-                    if task.id in table.tasks or task.seq in table.order:
+                    if task.id in state.tasks or task.seq in state.order:
                         raise ValueError(f"The snapshot is damaged: it contains task {task.id} twice.")
                     try:
                         check_indexable(task)
                     except Exception:  # a bug: one task must not keep the node from starting
                         task = unreadable_task(task)
-                    table.load(task)
-            case ProposalsPart(remembered) if not any(proposal in table.recent_proposals for proposal, _ in remembered):
-                table.recent_proposals.update(remembered)
-            case RemovedPart(removed) if not any(task_id in table.removed_ids for task_id, _ in removed):
+                    state.load(task)
+            case ProposalsPart(remembered) if not any(proposal in state.recent_proposals for proposal, _ in remembered):
+                state.recent_proposals.update(remembered)
+            case RemovedPart(removed) if not any(task_id in state.removed_ids for task_id, _ in removed):
                 for task_id, node in removed:
-                    table.note_removed(task_id, node)
-            case HistoryPart(entries) if _continues(entries, table.history.entries):
-                table.history.entries.extend(entries)
-            case UsagePart([usage]) if usage.day not in table.usage:
-                table.usage[usage.day] = usage
+                    state.note_removed(task_id, node)
+            case HistoryPart(entries) if _continues(entries, state.history.entries):
+                state.history.entries.extend(entries)
+            case UsagePart([usage]) if usage.day not in state.usage:
+                state.usage[usage.day] = usage
             case _:
                 raise ValueError("The snapshot is damaged: a part is duplicated or out of order.")
     for items, found, expected in (
-        ("tasks", len(table.tasks), head.tasks),
-        ("proposals", len(table.recent_proposals), head.recent_proposals),
-        ("removed ids", len(table.removed_ids), head.removed_ids),
-        ("entries of the history", len(table.history.entries), head.events),
-        ("days of the statistics", len(table.usage), head.days),
+        ("tasks", len(state.tasks), head.tasks),
+        ("proposals", len(state.recent_proposals), head.recent_proposals),
+        ("removed ids", len(state.removed_ids), head.removed_ids),
+        ("entries of the history", len(state.history.entries), head.events),
+        ("days of the statistics", len(state.usage), head.days),
     ):
         if found != expected:
             raise ValueError(f"The snapshot is incomplete: it has {found} of {expected} {items}.")
-    return table
+    return state
 
 
 def unreadable_task(task: Task | TaskIdentity) -> Task:

@@ -62,7 +62,7 @@ class TaskErrors:
         """Log the error, pause the work, and prepare the report. Errors during the pause are repetitions."""
         if self.is_paused(task_id, work):
             return
-        task, before = self._replica.table.tasks.get(task_id), self._pauses.get((task_id, work))
+        task, before = self._replica.state.tasks.get(task_id), self._pauses.get((task_id, work))
         seconds = min(2 * before.seconds, MAX_PAUSE_S) if before else FIRST_PAUSE_S
         log.error("work for a task failed", task=task_id, work=work, again_in=seconds, exc_info=error)
         reason = redact_message(explain(error))
@@ -78,7 +78,7 @@ class TaskErrors:
         """Return whether the work has failed recently. A new attempt has had its delay, and must not wait in its slot."""
         if (pause := self._pauses.get((task_id, work))) is None or pause.until <= _now():
             return False
-        task = self._replica.table.tasks.get(task_id)
+        task = self._replica.state.tasks.get(task_id)
         return not (task and task.attempt != pause.attempt and self._replica.is_assigned_here(task))
 
     async def propose(self, commands: Sequence[Command]) -> list[tuple[Command, Outcome]]:
@@ -96,7 +96,7 @@ class TaskErrors:
         return await self.propose(commands[:half]) + await self.propose(commands[half:])
 
     async def report(self) -> None:
-        """Write the recorded errors to the table. Raises like `propose`; work that fails again is reported again."""
+        """Write the recorded errors to the state. Raises like `propose`; work that fails again is reported again."""
         self._pauses = {key: pause for key, pause in self._pauses.items() if pause.until + MAX_PAUSE_S > _now()}
         reports, self._reports = self._reports, []
         if reports:

@@ -1,6 +1,6 @@
 """The files that tasks published on this node: list them in SQLite, read and delete them.
 
-A node deletes only files in its own list, and serves no others unless it shares its folder. The replicated table also names
+A node deletes only files in its own list, and serves no others unless it shares its folder. The replicated state also names
 files, but any node can write to it, so it could name any of the user's files. The list has each file's length and time, so
 that the node recognizes a file that the user has replaced since.
 """
@@ -203,7 +203,7 @@ class PublishedFiles:
                 return PublishedFile(file.path, file.length, found.modified, available=found.length)
             return PublishedFile(file.path, file.length, 0)
 
-        # The paths come from the table. Trust them only if that node has really worked in this folder.
+        # The paths come from the state. Trust them only if that node has really worked in this folder.
         def is_shared() -> bool:
             return any(path.name == node and path.is_dir() for path in self._staging.parent.iterdir())
 

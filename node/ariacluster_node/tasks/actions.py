@@ -101,7 +101,7 @@ class TaskActions:
         if task.state is not TaskState.COMPLETED:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         await self._replica.change(Submit(copy_id, copy_placement.copy_spec(task, target.id, move=move)))
-        return self.show(copy_id if copy_id in self._replica.table.tasks else task.id)
+        return self.show(copy_id if copy_id in self._replica.state.tasks else task.id)
 
     async def relink(self, task_id: str, request: RelinkRequest) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
@@ -115,18 +115,18 @@ class TaskActions:
         await self._replica.change(Remove(task.id, data))
         if not data or task.result is None:
             return f"Task {task.id} removed"
-        table, size = self._replica.table, format_size(task.result.total_bytes)
+        state, size = self._replica.state, format_size(task.result.total_bytes)
         sentences = [
-            f"{table.name_of(place.node)} deletes its files ({size})"
+            f"{state.name_of(place.node)} deletes its files ({size})"
             + ("." if self._reachable(place.node) else " as soon as it is back.")
             for place in locations_of(task)
-            if place.node in table.members
+            if place.node in state.members
         ]
         return " ".join([f"Task {task.id} removed.", *sentences])
 
     def find(self, task_id: str) -> Task:
         """Return a task by its id or a unique prefix of it. Raises `TaskNotFound` or `Conflict`."""
-        tasks = self._replica.table.tasks
+        tasks = self._replica.state.tasks
         wanted = task_id.lower()
         if (task := tasks.get(wanted)) is not None:
             return task
@@ -163,7 +163,7 @@ class TaskActions:
         if candidate.unavailable_reason:
             raise Conflict("refused.unavailable", reason=candidate.unavailable_reason)
         if task.spec.node not in (None, target.id, target.name):
-            raise Conflict("refused.pinned", node=self._replica.table.name_of(task.spec.node))
+            raise Conflict("refused.pinned", node=self._replica.state.name_of(task.spec.node))
         tags = target.tags
         if missing := [f"{key}={value}" for key, value in sorted(task.spec.tags.items()) if tags.get(key) != value]:
             raise Conflict("refused.tags", node=target.name, tags=missing)
@@ -174,7 +174,7 @@ class TaskActions:
             if task.attempt == 0 and task.spec.not_before > now:
                 start = to_datetime(task.spec.not_before)
                 raise Conflict("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}")
-            if wait_reason := placement.origin_wait_reason(self._replica.table, task, now):
+            if wait_reason := placement.origin_wait_reason(self._replica.state, task, now):
                 raise Conflict(wait_reason)
 
     def _connections(self, task: Task) -> int:
@@ -182,25 +182,25 @@ class TaskActions:
         leave."""
         if task.assigned_to is not None:
             return task.connections
-        table = self._replica.table
-        granted = allowed_connections(task.spec, table.settings, table.connections_to)
+        state = self._replica.state
+        granted = allowed_connections(task.spec, state.settings, state.connections_to)
         return 1 if granted is None else granted
 
     def _reachable(self, node: str | None) -> bool:
-        return node in self._replica.table.members and self._node_status.view(node).online
+        return node in self._replica.state.members and self._node_status.view(node).online
 
     def _resource(self, task: Task, names: dict[str, str], candidates: list[placement.Candidate]) -> TaskResource:
-        table, progress = self._replica.table, self._node_status.progress(task.node, task.id)
+        state, progress = self._replica.state, self._node_status.progress(task.node, task.id)
         reason = self._reason(task, progress, candidates)
         if task.state is not TaskState.COMPLETED:
-            return task_resource(task, progress, names, self._copy_reason(task) or reason, table.settings)
+            return task_resource(task, progress, names, self._copy_reason(task) or reason, state.settings)
         locations = self._locations(task)
         reason = _unavailable(locations) or self._copy_progress(task) or reason
         resource = msgspec.structs.replace(
-            task_resource(task, progress, names, reason, table.settings),
+            task_resource(task, progress, names, reason, state.settings),
             locations=locations,
-            stored_bytes=stored_bytes(task, table.members),
-            delivering=copy_placement.is_in_progress(table, task, candidates),
+            stored_bytes=stored_bytes(task, state.members),
+            delivering=copy_placement.is_in_progress(state, task, candidates),
         )
         if locations and task.node not in names:
             return msgspec.structs.replace(resource, worker_id=locations[0].node.id, worker_name=locations[0].node.name)
@@ -210,7 +210,7 @@ class TaskActions:
         """Say why a task waits or stalls; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
             now = self._clock.now()
-            held = placement.origin_wait_reason(self._replica.table, task, now)
+            held = placement.origin_wait_reason(self._replica.state, task, now)
             return placement.explain(task, candidates, now, held=held)
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)
@@ -219,35 +219,35 @@ class TaskActions:
         return task.reason
 
     def _locations(self, task: Task) -> list[LocationResource]:
-        holders, now = holders_of(task, self._replica.table.members), self._clock.now()
+        holders, now = holders_of(task, self._replica.state.members), self._clock.now()
         return [
             location_resource(task, one.location, self._node_status.view(node), now) for node, one in holders.items()
         ]
 
     def _copy_progress(self, task: Task) -> str:
         """Say how far the copies of a completed task are; empty if none is running."""
-        table = self._replica.table
-        if not (copies := [copy for copy in table.copies_of(task.id) if copy.assigned_to]):
+        state = self._replica.state
+        if not (copies := [copy for copy in state.copies_of(task.id) if copy.assigned_to]):
             return ""
         done = sum(found.completed for copy in copies if (found := self._node_status.progress(copy.node, copy.id)))
         percent = 100 * done // max(1, len(copies) * size_of(task))
-        return message("copy.to", nodes=[table.name_of(copy.node or "") for copy in copies], percent=percent)
+        return message("copy.to", nodes=[state.name_of(copy.node or "") for copy in copies], percent=percent)
 
     def _copy_reason(self, task: Task) -> str:
         """Say where a running task copies its files from; empty if it doesn't."""
-        source = self._replica.table.tasks.get(task.source)
+        source = self._replica.state.tasks.get(task.source)
         if source is None or task.state is not TaskState.DOWNLOADING:
             return ""
         if source.state is not TaskState.COMPLETED:
-            return message("copy.from", nodes=[self._replica.table.name_of(source.node or "")])
+            return message("copy.from", nodes=[self._replica.state.name_of(source.node or "")])
         locations = self._locations(source)
         return _unavailable(locations) or message("copy.from", nodes=[one.node.name for one in locations if one.online])
 
     def _names(self) -> dict[str, str]:
-        return {member.id: member.name for member in self._replica.table.members.values()}
+        return {member.id: member.name for member in self._replica.state.members.values()}
 
     def _candidates(self) -> list[placement.Candidate]:
-        return decisions.candidates(self._replica.table, self._node_status.views())
+        return decisions.candidates(self._replica.state, self._node_status.views())
 
 
 def _unavailable(locations: list[LocationResource]) -> str:

@@ -120,5 +120,5 @@ class BulkActions:
 
     def _size_of(self, task_ids: Iterable[str]) -> int:
         """Return the size of the tasks' files in bytes."""
-        table = self._replica.table
-        return sum(stored_bytes(table.tasks[task_id], table.members) for task_id in task_ids if task_id in table.tasks)
+        state = self._replica.state
+        return sum(stored_bytes(state.tasks[task_id], state.members) for task_id in task_ids if task_id in state.tasks)

@@ -41,7 +41,7 @@ class LiveDetails:
         if node is None or (relayed and node != self._replica.node_id):
             return LiveResource(id=task.id, running=False, files=await self._torrent_files(task))
         if node != self._replica.node_id:
-            member = self._replica.table.members.get(node)
+            member = self._replica.state.members.get(node)
             return (
                 LiveResource(id=task.id, running=False)
                 if member is None

@@ -116,9 +116,9 @@ class LocalhostLinks:
 
     async def _add(self, new: dict[str, Permission]) -> None:
         async with self._saving:
-            # Tasks of this run may still be on their way into the table.
+            # Tasks of this run may still be on their way into the state.
             is_complete = self._replica.ready and self._replica.import_done
-            removed = self._from_earlier_runs - self._replica.table.tasks.keys() if is_complete else set()
+            removed = self._from_earlier_runs - self._replica.state.tasks.keys() if is_complete else set()
             permissions = {task: one for task, one in self._permissions.items() if task not in removed} | new
             try:
                 await self._save(permissions)

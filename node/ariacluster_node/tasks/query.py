@@ -131,7 +131,7 @@ class ListSnapshot(NamedTuple):
 
 
 class CachedResult(NamedTuple):
-    """The matching tasks in order, for a version of the table and a time (s)."""
+    """The matching tasks in order, for a version of the state and a time (s)."""
 
     version: int
     at: float
@@ -174,12 +174,12 @@ class TaskQuery:
                 "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
             )
         node = self._node_actions.find(request.stored_on) if request.stored_on else None
-        nodes = frozenset(one.id for one in self._replica.table.members.values() if node and one.shares_folder(node))
+        nodes = frozenset(one.id for one in self._replica.state.members.values() if node and one.shares_folder(node))
         return FileSelector(request.file_type, request.min_size, nodes)
 
     async def matching(self, selector: TaskSelector) -> list[str]:
         """Return the ids of all matching tasks in order of submission."""
-        order = self._replica.table.order
+        order = self._replica.state.order
         return [task_id for seq in await self._seqs(selector, "created") if (task_id := order.get(seq))]
 
     async def page(self, selector: TaskSelector, *, sort: str, cursor: str | None, offset: int, limit: int) -> Page:
@@ -212,10 +212,10 @@ class TaskQuery:
         self, selector: TaskSelector, sort: str, cursor: int | None, offset: int, limit: int
     ) -> Page:
         backwards = sort.startswith("-")
-        table = self._replica.table
+        state = self._replica.state
         seqs: Sequence[int]
         if selector.by_state_only and len(selector.states) < 2:
-            seqs = next((table.by_state[state] for state in selector.states), table.order).keys()
+            seqs = next((state.by_state[task_state] for task_state in selector.states), state.order).keys()
         else:
             seqs = await self._seqs(selector, "created")
         total = len(seqs)
@@ -258,8 +258,8 @@ class TaskQuery:
     def _read_page(self, selector: TaskSelector, seqs: Sequence[int], limit: int) -> tuple[list[TaskResource], int]:
         """Return the tasks of a page, and how many of `seqs` it covers. Later tasks take the place of those that are gone or no
         longer match."""
-        table = self._replica.table
-        tasks = ((place, table.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := table.order.get(seq)))
+        state = self._replica.state
+        tasks = ((place, state.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := state.order.get(seq)))
         chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
         resources = fitting(self._task_actions.resources(chosen.values()))
         is_full = len(resources) < len(chosen) or len(resources) == limit
@@ -271,7 +271,7 @@ class TaskQuery:
         """Return the sequence numbers of all matching tasks in order. Snapshots share the result, so it must not be
         modified."""
         if selector.ids and sort == "created":
-            tasks = self._replica.table.tasks
+            tasks = self._replica.state.tasks
             chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) is not None}
             return array("Q", await self._filter(selector, sorted(chosen)))
         cache_key, now = (selector, sort), self._clock.monotonic()
@@ -281,7 +281,7 @@ class TaskQuery:
             return cached.seqs
         version = self._task_index.version
         if sort == "created" and selector.states:
-            by_state = self._replica.table.by_state
+            by_state = self._replica.state.by_state
             seqs = sorted(seq for state in selector.states for seq in by_state[state])
         else:
             seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
@@ -307,8 +307,8 @@ class TaskQuery:
         return found
 
     def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
-        table = self._replica.table
-        order, by_id = table.order, table.tasks
+        state = self._replica.state
+        order, by_id = state.order, state.tasks
         for word in selector.q.split():  # a pass per word is much faster than `all` per task
             chunk = [seq for seq in chunk if word in texts.get(seq, "")]
         if not (selector.states or selector.node or selector.tags or selector.ids or selector.files):
@@ -409,7 +409,7 @@ class LazyIndex:
         self._replica = replica
         self._clock = clock
         self._building = asyncio.Lock()
-        self._generation = 0  # number of times the table was replaced
+        self._generation = 0  # number of times the state was replaced
         self._complete = False
         self._used_at = 0.0
 
@@ -432,11 +432,11 @@ class LazyIndex:
                 self.change(change)
 
     async def _build(self) -> None:
-        generation, table = self._generation, self._replica.table
-        for chunk in _chunks(list(table.order), CHUNK_SIZE):
+        generation, state = self._generation, self._replica.state
+        for chunk in _chunks(list(state.order), CHUNK_SIZE):
             for seq in chunk:
-                if (task_id := table.order.get(seq)) is not None:
-                    self.read(table.tasks[task_id])
+                if (task_id := state.order.get(seq)) is not None:
+                    self.read(state.tasks[task_id])
             await asyncio.sleep(0)
             if generation != self._generation:
                 return
@@ -489,7 +489,7 @@ class SortIndex(LazyIndex, Generic[K]):
         self._sorted = SortedList()
 
     async def keys(self) -> "SortedList[K]":
-        """Return the keys. They follow the table: read them before the next `await`."""
+        """Return the keys. They follow the state: read them before the next `await`."""
         await self.ready()
         return self._sorted
 
@@ -525,7 +525,7 @@ class SearchIndex(LazyIndex):
 
 
 class TaskIndex:
-    """Sort and search indexes of this node's copy of the table."""
+    """Sort and search indexes of this node's copy of the state."""
 
     def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
         self._replica = replica
@@ -533,39 +533,39 @@ class TaskIndex:
         self._orders = {name: SortIndex(replica, clock, key) for name, key in SORT_KEYS.items()}
         self._search = SearchIndex(replica, clock)
         self.version = 0
-        """Increases with every change of the table."""
+        """Increases with every change of the state."""
         replica.watch(self._on_applied)
 
     async def sorted_by(self, sort: str) -> list[int]:
         """Return all sequence numbers sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
-        table = self._replica.table
+        state = self._replica.state
         match sort:
             case "created":
-                return list(table.order)
+                return list(state.order)
             case "status":
-                return list(chain.from_iterable(table.by_state[state] for state in TaskState))
+                return list(chain.from_iterable(state.by_state[task_state] for task_state in TaskState))
             case "active":
-                return await self._sorted_by_value({}, list(table.by_state[TaskState.DOWNLOADING]))
+                return await self._sorted_by_value({}, list(state.by_state[TaskState.DOWNLOADING]))
             case "speed":
                 return await self._sorted_by_value(
                     {seq: speed for seq, (speed, _) in self._running().items() if speed}, ()
                 )
             case "progress":
-                done = list(table.by_state[TaskState.COMPLETED])
+                done = list(state.by_state[TaskState.COMPLETED])
                 return await self._sorted_by_value(
                     {seq: share for seq, (_, share) in self._running().items() if share}, done
                 )
         return await self._orders[sort].seqs()
 
     async def search_texts(self) -> dict[int, str]:
-        """Return the search texts by sequence number. The dict follows the table while it is read, so a task may be
+        """Return the search texts by sequence number. The dict follows the state while it is read, so a task may be
         missing."""
         await self._search.ready()
         return self._search.by_seq
 
     def _running(self) -> dict[int, tuple[int, float]]:
         """Return speed and completed share of the tasks that nodes report."""
-        tasks = self._replica.table.tasks
+        tasks = self._replica.state.tasks
         return {
             task.seq: (progress.speed if task.state is TaskState.DOWNLOADING else 0, progress.completed / total)
             for node, (report, _) in self._node_status.reports().items()
@@ -580,7 +580,7 @@ class TaskIndex:
         """Return the tasks without a value, then those with one sorted by it, then `last`."""
         excluded = values.keys() | set(last)
         found: list[int] = []
-        for chunk in _chunks(list(self._replica.table.order), SCAN_CHUNK_SIZE):
+        for chunk in _chunks(list(self._replica.state.order), SCAN_CHUNK_SIZE):
             found += [seq for seq in chunk if seq not in excluded]
             await asyncio.sleep(0)
         return [*found, *sorted(values, key=lambda seq: (values[seq], seq)), *last]

@@ -1,4 +1,4 @@
-"""Submit tasks, one or thousands, and edit them. Only the form of a new task is checked here, because this node's table may
+"""Submit tasks, one or thousands, and edit them. Only the form of a new task is checked here, because this node's copy may
 be outdated: its delivery and duplicates are decided when the log entry is applied.
 """
 
@@ -155,7 +155,7 @@ class Submissions:
     async def edit(self, task_id: str, patch: TaskPatch) -> None:
         """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
         for tries_left in reversed(range(EDIT_ATTEMPTS)):
-            task = self._replica.table.tasks.get(task_id)
+            task = self._replica.state.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self._patched(task, patch)
@@ -164,7 +164,7 @@ class Submissions:
                 await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
                 return
             except Conflict:
-                current = self._replica.table.tasks.get(task.id)
+                current = self._replica.state.tasks.get(task.id)
                 if not tries_left or current is None or current.state in FINAL or current.spec == task.spec:
                     raise
 
@@ -180,7 +180,7 @@ class Submissions:
         entered = TaskSpec(urls=tuple(url for url in urls if url not in known), headers=headers or ())
 
         def command() -> Relink:
-            current = self._replica.table.tasks.get(task.id, task)
+            current = self._replica.state.tasks.get(task.id, task)
             spec = with_links(self.request_of(current), urls)
             spec = msgspec.structs.replace(spec, headers=spec.headers if headers is None else headers, document=None)
             stored = self._encrypt(spec, current, entered)
@@ -308,7 +308,7 @@ class Submissions:
         if old.copy_of is not None and any(getattr(spec, name) != getattr(old, name) for name in FIXED_IN_COPIES):
             raise Conflict("file_error.copy_fixed")
         if spec.deliver_to != old.deliver_to:
-            check_target(spec.deliver_to, self._replica.table.members.values())
+            check_target(spec.deliver_to, self._replica.state.members.values())
         spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, copy_of=old.copy_of)
         entered = TaskSpec(
             urls=(),
@@ -334,10 +334,10 @@ class Submissions:
     def _id_of(self, key: str) -> str:
         """Derive the task id from an Idempotency-Key, so that keys needn't be stored. The key may have been used in a cluster
         that was merged into this one."""
-        table, membership = self._replica.table, self._local_node.membership
-        clusters = (membership.cluster_id if membership else "", *table.merged_clusters)
+        state, membership = self._replica.state, self._local_node.membership
+        clusters = (membership.cluster_id if membership else "", *state.merged_clusters)
         ids = [hashlib.sha256(f"{cluster}\n{key}".encode()).hexdigest()[:16] for cluster in clusters]
-        return next((known for known in ids if known in table.tasks or known in table.removed_ids), ids[0])
+        return next((known for known in ids if known in state.tasks or known in state.removed_ids), ids[0])
 
 
 def check_expanded(sizes: Iterable[int], field: str) -> None:

@@ -1,7 +1,7 @@
 """Uploaded torrent and Metalink documents.
 
 A document is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
-table refers to, so that any node can run the task, and deletes those that have been unused for a while.
+state refers to, so that any node can run the task, and deletes those that have been unused for a while.
 """
 
 import asyncio
@@ -31,13 +31,13 @@ REPLICATION_TIMEOUT_S = 8.0
 """Seconds until a submission fails because no majority has stored its document."""
 
 CHECK_INTERVAL_S = 30.0
-"""Seconds between checks of the whole table for missing and unused documents."""
+"""Seconds between checks of the whole state for missing and unused documents."""
 
 READY_INTERVAL_S = 1.0
-"""Seconds between checks until this node's table is up to date."""
+"""Seconds between checks until this node's copy of the state is up to date."""
 
 KEEP_UNUSED_S = 3_600.0
-"""Seconds to keep an unused document: its task may still be being submitted, or be missing from this node's table."""
+"""Seconds to keep an unused document: its task may still be being submitted, or not have reached this node."""
 
 CHUNK_SIZE = 5_000
 """Tasks checked before the event loop continues with other work: about 1 ms."""
@@ -104,7 +104,7 @@ class Documents:
         status, me = self._replica.consensus.status(), self._replica.node_id
         api_addresses = {
             member.id: member.api_address
-            for member in self._replica.table.members.values()
+            for member in self._replica.state.members.values()
             if member.id in status.voters
         }
         missing = len(status.voters) // 2 + 1 - (me in status.voters)
@@ -185,8 +185,8 @@ class Documents:
     async def _needed_digests(self) -> set[str]:
         """Return the digests that tasks refer to. Tasks that arrive meanwhile wake the loop again."""
         needed: set[str] = set()
-        for number, task_id in enumerate(list(self._replica.table.order.values()), 1):
-            task = self._replica.table.tasks.get(task_id)
+        for number, task_id in enumerate(list(self._replica.state.order.values()), 1):
+            task = self._replica.state.tasks.get(task_id)
             if task is not None and task.spec.document is not None:
                 needed.add(task.spec.document.digest)
             if number % CHUNK_SIZE == 0:
@@ -195,7 +195,7 @@ class Documents:
 
     async def _fetch(self, digest: str) -> bool:
         me = self._replica.node_id
-        for member in list(self._replica.table.members.values()):
+        for member in list(self._replica.state.members.values()):
             if member.id == me:
                 continue
             try:

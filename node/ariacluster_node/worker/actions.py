@@ -201,7 +201,7 @@ class ActionRunner:
             return True, []
         if (answer := self._checks.result(CheckKind.SOURCE, task)) is None:
             return False, []
-        if (probe := answer.probe) and is_up_to_date(self._replica.table.tasks.get(task.source), probe):
+        if (probe := answer.probe) and is_up_to_date(self._replica.state.tasks.get(task.source), probe):
             return True, [file_info_command(task, probe.size, probe.validator)]
         return False, [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
 
@@ -262,7 +262,7 @@ class ActionRunner:
         return [error or [] for error in errors]
 
     def _stop_reason(self, task_id: str) -> str:
-        task = self._replica.table.tasks.get(task_id)
+        task = self._replica.state.tasks.get(task_id)
         if task is None:
             return "task removed"
         if task.assigned_to is None:
@@ -299,19 +299,19 @@ class ActionRunner:
         new = [(task, size) for task, size in actions if size and not task.size and task.id not in self._resumed]
         if not new or not self._health.free:
             return {}
-        table, me = self._replica.table, self._replica.node_id
+        state, me = self._replica.state, self._replica.node_id
         written = sum(
             self._aria2.downloads[task.id].completed
-            for task in table.assigned_to(me)
+            for task in state.assigned_to(me)
             if task.id in self._aria2.downloads
         )
-        free = max(0, self._health.free + written - table.expected_bytes(me))
+        free = max(0, self._health.free + written - state.expected_bytes(me))
         withdrawn: dict[str, list[Command]] = {}
         for task, size in new:
-            if size <= free - table.settings.min_free:
+            if size <= free - state.settings.min_free:
                 free -= size
                 continue
-            reason = message("released.large", size=format_size(size), node=table.name_of(me), free=format_size(free))
+            reason = message("released.large", size=format_size(size), node=state.name_of(me), free=format_size(free))
             withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
         return withdrawn
 

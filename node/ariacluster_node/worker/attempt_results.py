@@ -20,7 +20,7 @@ MAX_LISTED_BYTES = 16 * 1024
 """Limit for the paths in a result, in bytes. A command must fit into one log entry, or the task could never end."""
 
 Outcome = list[Command] | AriaClusterError
-"""Result of an action: commands for the table, or the error that stopped it."""
+"""Result of an action: commands for the state, or the error that stopped it."""
 
 
 async def outcome_of(action: Awaitable[list[Command]]) -> Outcome:

@@ -111,11 +111,11 @@ class Completion:
         sees them as not started, and two nodes would publish the file. Without a leader, all are published."""
         replica = self._replica
         queued = [task for task in tasks if task.state is TaskState.QUEUED and task.node == replica.node_id]
-        if queued and len(replica.table.members) > 1 and replica.status and replica.status.leader:
+        if queued and len(replica.state.members) > 1 and replica.status and replica.status.leader:
             with suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(CLAIM_TIMEOUT_S):
                     await replica.propose([Start(task.id, task.attempt) for task in queued])
-        moved = {task.id for task in queued if replica.table.tasks.get(task.id, task).attempt != task.attempt}
+        moved = {task.id for task in queued if replica.state.tasks.get(task.id, task).attempt != task.attempt}
         return [task for task in tasks if task.id not in moved]
 
     def _file_name(self, task: Task) -> str:
@@ -161,7 +161,7 @@ class Completion:
         return self._checks.result(CheckKind.DISK, task) is not None
 
     def _postpone(self, task: Task, reason: str) -> list[Command]:
-        """Keep the complete files and publish them later. The attempt fails, so that the table has the reason and the
+        """Keep the complete files and publish them later. The attempt fails, so that the state has the reason and the
         slot is free."""
         before = self._postponed.get(task.id)
         pause = min(2 * before.pause, MAX_PAUSE_S) if before else FIRST_PAUSE_S

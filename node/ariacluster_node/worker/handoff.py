@@ -185,7 +185,7 @@ class _Transfer:
 
     def _api_address(self) -> str:
         """Return the current API address of the node that has the data."""
-        member = self._replica.table.members.get(self._task.holder or "")
+        member = self._replica.state.members.get(self._task.holder or "")
         if member is None or member.lost_since:
             raise NotFound("handoff.node_left")
         return member.api_address
@@ -285,8 +285,8 @@ class HandoffSource:
     def _check(self, task_id: str, attempt: int) -> None:
         """Raise an error unless that attempt, on another node, is to continue from the files here and nothing writes to
         them."""
-        task = self._replica.table.tasks.get(task_id)
-        if task is None and task_id in self._replica.table.removed_ids:
+        task = self._replica.state.tasks.get(task_id)
+        if task is None and task_id in self._replica.state.removed_ids:
             raise NotFound("handoff.removed", id=task_id)
         if task is None or task.attempt < attempt:
             raise NotReady("handoff.unknown_attempt")

@@ -210,8 +210,8 @@ class Heartbeats:
     def _check_clock(self) -> None:
         replica, status = self._replica, self._replica.status
         if status is None or not status.ready:
-            return  # with a table that is still empty, this node would seem to be alone
-        present = {one.id for one in replica.table.members.values() if not (one.lost_since or one.vote_released)}
+            return  # with a state that is still empty, this node would seem to be alone
+        present = {one.id for one in replica.state.members.values() if not (one.lost_since or one.vote_released)}
         self._clock.correct(present | {status.me, status.leader or status.me}, status.leader)
         if self._clock.is_agreed:
             replica.knows_time.set()

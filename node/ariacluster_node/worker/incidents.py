@@ -66,12 +66,12 @@ class Incidents:
         if self._exit_count != self._downloader.exit_count:
             self._exit_count = self._downloader.exit_count
             self._add(Kind.NODE_ARIA2_CRASHED)
-        if not (replica.ready and replica.import_done and me in replica.table.members):
+        if not (replica.ready and replica.import_done and me in replica.state.members):
             return  # a node that starts has no majority and no settings yet
         self._track(self._problem(), Kind.NODE_PROBLEM, Kind.NODE_HEALTHY)
         error = self._clock.wrong_clocks(me).get(me)
         self._track(
-            describe_error(replica.table.name_of(me), error) if error else "",
+            describe_error(replica.state.name_of(me), error) if error else "",
             Kind.NODE_CLOCK_WRONG,
             Kind.NODE_CLOCK_RIGHT,
         )
@@ -83,7 +83,7 @@ class Incidents:
     def _problem(self) -> str:
         """Return why this node takes no tasks; empty if it does."""
         if self._worker.evacuate and not self._worker.problem:
-            return message("health.disk_low", size=format_size(self._replica.table.settings.min_free))
+            return message("health.disk_low", size=format_size(self._replica.state.settings.min_free))
         return "" if self._worker.problem == STARTING else self._worker.problem
 
     def _track(self, problem: str, begins: Kind, ends: Kind) -> None:

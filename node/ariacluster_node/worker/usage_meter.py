@@ -62,9 +62,9 @@ class UsageMeter:
 
     def cap_problem(self) -> str:
         """Return a message if this node's uplink has reached its data cap, else an empty string."""
-        table = self._replica.table
-        me = table.members.get(self._replica.node_id)
-        if me is None or not (cap := cap_of(table.settings.data_cap, uplink_of(me))):
+        state = self._replica.state
+        me = state.members.get(self._replica.node_id)
+        if me is None or not (cap := cap_of(state.settings.data_cap, uplink_of(me))):
             return ""
         used, resets_on = self._this_month()
         if used[uplink_of(me)] + self._downloaded + self._uploaded < cap:
@@ -72,18 +72,18 @@ class UsageMeter:
         return message("health.data_cap", size=format_size(cap), day=resets_on.isoformat())
 
     def statistics(self) -> StatisticsResource:
-        table = self._replica.table
+        state = self._replica.state
         used, resets_on = self._this_month()
         nodes: dict[str, list[str]] = {}
-        for member in table.members.values():
+        for member in state.members.values():
             if not member.witness:
                 nodes.setdefault(uplink_of(member), []).append(member.name)
         uplinks = [
-            UplinkResource(name=name, nodes=sorted(names), used=used[name], cap=cap_of(table.settings.data_cap, name))
+            UplinkResource(name=name, nodes=sorted(names), used=used[name], cap=cap_of(state.settings.data_cap, name))
             for name, names in sorted(nodes.items())
         ]
         return StatisticsResource(
-            today=self._today(), resets_on=resets_on, uplinks=uplinks, days=[*table.usage.values()]
+            today=self._today(), resets_on=resets_on, uplinks=uplinks, days=[*state.usage.values()]
         )
 
     async def run(self) -> None:
@@ -97,7 +97,7 @@ class UsageMeter:
 
     async def record(self) -> None:
         """Add the counts to the cluster's statistics."""
-        me = self._replica.table.members.get(self._replica.node_id)
+        me = self._replica.state.members.get(self._replica.node_id)
         downloaded, uploaded, by_tag = self._downloaded, self._uploaded, self._by_tag.copy()
         if me is None or not (downloaded or uploaded):
             return
@@ -114,13 +114,13 @@ class UsageMeter:
         self._by_tag -= by_tag
 
     def _today(self) -> date:
-        return local_time(self._clock.now(), self._replica.table.settings.time_zone).date()
+        return local_time(self._clock.now(), self._replica.state.settings.time_zone).date()
 
     def _this_month(self) -> tuple[Counter[str], date]:
         """Return the bytes of each uplink since the last reset of the data caps, and the date of the next one."""
-        table = self._replica.table
-        first, following = billing_month(self._today(), table.settings.data_cap_day)
-        return used_since(table.usage.values(), first.isoformat()), following
+        state = self._replica.state
+        first, following = billing_month(self._today(), state.settings.data_cap_day)
+        return used_since(state.usage.values(), first.isoformat()), following
 
 
 def billing_month(today: date, first_day: int) -> tuple[date, date]:

@@ -1,6 +1,6 @@
-"""Reconcile this node's aria2 with the table, and report the results to the table.
+"""Reconcile this node's aria2 with the cluster state, and propose the results as commands.
 
-The worker is level-triggered: each round compares the table with the actual state of aria2 and the folders, and carries
+The worker is level-triggered: each round compares the assigned tasks with aria2 and the folders, and carries
 out the resulting plan. Slow requests (to other nodes and origin servers) run in the background; a later round uses
 their results.
 """
@@ -62,7 +62,7 @@ class Worker:
     def __init__(
         self, context: WorkerContext, runner: ActionRunner, credentials: CredentialStore, usage: UsageMeter, me: Member
     ) -> None:
-        """`me` has the tags this node was started with. The table may not have them yet."""
+        """`me` has the tags this node was started with. The state may not have them yet."""
         self._me = me
         self._replica = context.replica
         self._aria2 = context.aria2
@@ -170,17 +170,17 @@ class Worker:
 
     @property
     def _is_idle(self) -> bool:
-        has_tasks = self._aria2.downloads or self._replica.table.load_of(self._me.id)
+        has_tasks = self._aria2.downloads or self._replica.state.load_of(self._me.id)
         return self._staging.is_scanned and not has_tasks and not self.problem
 
     async def _round(self) -> None:
         """Observe, plan, execute and report. Raises the first error that concerns the node or the cluster."""
         if not await self._observe():
             return
-        table = self._replica.table
+        state = self._replica.state
         # Before the plan, because that restarts the downloads that have lost their connections.
-        await self._adjust_aria2(table)
-        tasks, failures = self._validate(table.assigned_to(self._replica.node_id))
+        await self._adjust_aria2(state)
+        tasks, failures = self._validate(state.assigned_to(self._replica.node_id))
         tasks, misplaced = self._split_misplaced(tasks)
         self._keep_only(tasks)
         # Before the plan, because that stops all downloads on a full disk, and then the one that filled it is unknown.
@@ -193,7 +193,7 @@ class Worker:
         result = await self._execute(self._plan(tasks))
         await self._report(commands + result.commands)
         # After the plan, because these two apply only to tasks whose downloads it has stopped.
-        await self._measure_spares(table)
+        await self._measure_spares(state)
         await self._withdraw(misplaced)
         await self._make_room(tasks)
         # Last, so that the results of the other tasks are reported in spite of it.
@@ -206,7 +206,7 @@ class Worker:
             applied is None
             or applied.members_changed
             or applied.settings_changed
-            or self._replica.table.deletions_on(me)
+            or self._replica.state.deletions_on(me)
             or any(task and me in (task.node, *task.spare_nodes) for change in applied.changes for task in change)
         ):
             self._wake()
@@ -225,7 +225,7 @@ class Worker:
             self._usage.observe(self._aria2.downloads)
         self._cap_problem = self._usage.cap_problem()
         failed = any(map(_failed_by_node, self._aria2.downloads.values()))
-        health = await self._health.check(fault, self._replica.table.settings, force=failed)
+        health = await self._health.check(fault, self._replica.state.settings, force=failed)
         if self._health.writable and not writable:
             self._staging.invalidate()
         self._set_problem(health.problem or self._cap_problem or self._round_problem)
@@ -243,7 +243,7 @@ class Worker:
     async def _refresh_folders(self) -> bool:
         """Scan the staging folders if that is due. Return False while no plan can be made.
 
-        Only an up-to-date table may decide about folders: an old one would delete those of tasks it doesn't know yet.
+        Only an up-to-date state may decide about folders: an old one would delete those of tasks it doesn't know yet.
         """
         staging, ready = self._staging, self._replica.ready
         if not self._replica.import_done or not (staging.is_scanned or ready):
@@ -256,16 +256,16 @@ class Worker:
 
     # -- plan --------------------------------------------------------------------------------------------------
 
-    async def _adjust_aria2(self, table: ClusterState) -> None:
+    async def _adjust_aria2(self, state: ClusterState) -> None:
         """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
         me = self._replica.node_id
-        await self._aria2.set_limits(table.members.get(me), table.settings, self.speed_limit)
-        await self._aria2.reorder(table.tasks)
-        for gid in self._aria2.forget_disconnected(table.members.get(me, self._me).address):
+        await self._aria2.set_limits(state.members.get(me), state.settings, self.speed_limit)
+        await self._aria2.reorder(state.tasks)
+        for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):
             log.info("download reconnects from the new address", task=gid)
 
     def _validate(self, assigned: Iterable[Task]) -> tuple[list[Task], list[Command]]:
-        """Return the valid tasks, and a failure for each invalid one: the table is untrusted input, too."""
+        """Return the valid tasks, and a failure for each invalid one: the state is untrusted input, too."""
         tasks: list[Task] = []
         failures: list[Command] = []
         validated, self._valid_specs = self._valid_specs, {}
@@ -301,7 +301,7 @@ class Worker:
         self._runner.keep_only({task.id for task in tasks})
         # Complete downloads are synced and published even if their task is no longer assigned here.
         folders = self._staging.entries.items()
-        complete = (self._replica.table.tasks.get(id) for id, folder in folders if folder.content_hash is not None)
+        complete = (self._replica.state.tasks.get(id) for id, folder in folders if folder.content_hash is not None)
         self._checks.keep_only({(task.id, task.attempt) for task in (*tasks, *complete) if task})
 
     def _plan(self, tasks: Sequence[Task]) -> list[Action]:
@@ -311,17 +311,17 @@ class Worker:
         )
         if faulty:
             held = {task.id for task in tasks}
-        deletions = self._replica.table.deletions_on(self._replica.node_id) if self._replica.ready else ()
+        deletions = self._replica.state.deletions_on(self._replica.node_id) if self._replica.ready else ()
         planned = reconcile.plan(
             self._replica.node_id,
             tasks,
             self._aria2.downloads,
             self._aria2.attempts,
             self._staging.entries,
-            self._replica.table.tasks,
+            self._replica.state.tasks,
             self._handoffs.states(),
             held=held,
-            probes={one.probe for outages in self._replica.table.outages.values() for one in outages.values()},
+            probes={one.probe for outages in self._replica.state.outages.values() for one in outages.values()},
             deletions=(task_id for task_id in deletions if not self._errors.is_paused(task_id, DeleteFiles.__name__)),
             full=not self._health.writable or bool(self._cap_problem),
             seed=not self._cap_problem,
@@ -394,15 +394,15 @@ class Worker:
                 self.on_completed()
         return bool(outcomes)
 
-    async def _measure_spares(self, table: ClusterState) -> None:
-        stopped = (table.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
+    async def _measure_spares(self, state: ClusterState) -> None:
+        stopped = (state.tasks.get(task_id) for task_id in self._staging.entries if not self.writes(task_id))
         spares = [task.id for task in stopped if task and self._replica.node_id in task.spare_nodes]
         await self._staging.measure_spares(spares, self._errors.guard)
 
     async def _withdraw(self, misplaced: Sequence[Task]) -> None:
-        """Return misplaced tasks to the leader once the table has this node's current tags. Before that, the leader
+        """Return misplaced tasks to the leader once the state has this node's current tags. Before that, the leader
         would assign them here again."""
-        member = self._replica.table.members.get(self._me.id)
+        member = self._replica.state.members.get(self._me.id)
         if member is None or (member.name, member.tags) != (self._me.name, self._me.tags):
             return
         stopped = [task for task in misplaced if not self.writes(task.id)]
@@ -421,7 +421,7 @@ class Worker:
             and self._aria2.attempts.get(task.id) == task.attempt
         }
         self._stalls.observe({run: download.completed for run, download in running.items()}, now)
-        if commands := self._stalls.release_slots(self._replica.table, self._me.id, running, now):
+        if commands := self._stalls.release_slots(self._replica.state, self._me.id, running, now):
             log.info("stalled downloads make room", tasks=[command.task for command in commands])
             await self._propose([*commands])
 

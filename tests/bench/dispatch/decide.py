@@ -21,18 +21,18 @@ NOW = 1_000_000_000
 def measure(tasks: int, progress: Callable[[str], None]) -> list[Line]:
     """Milliseconds of a full decision (64 assignments), and of one that finds nothing to do."""
     progress(f"{tasks} tasks wait")
-    table, views = _table(tasks)
+    state, views = _state(tasks)
     busy, applied = [], 0
-    while commands := decide(table, views, NOW, node_timeout=NODE_TIMEOUT):
+    while commands := decide(state, views, NOW, node_timeout=NODE_TIMEOUT):
         begun = time.perf_counter()
-        decide(table, views, NOW, node_timeout=NODE_TIMEOUT)
+        decide(state, views, NOW, node_timeout=NODE_TIMEOUT)
         busy.append((time.perf_counter() - begun) * 1000)
         applied += len(commands)
-        apply(table, Proposal(id=f"d{applied}", at=NOW, node="a", commands=tuple(commands)))
+        apply(state, Proposal(id=f"d{applied}", at=NOW, node="a", commands=tuple(commands)))
     idle = []
     for _ in range(50):
         begun = time.perf_counter()
-        assert not decide(table, views, NOW, node_timeout=NODE_TIMEOUT)
+        assert not decide(state, views, NOW, node_timeout=NODE_TIMEOUT)
         idle.append((time.perf_counter() - begun) * 1000)
     part = f"(d) decide, {NODES} nodes, {tasks:,} tasks"
     return [
@@ -41,9 +41,9 @@ def measure(tasks: int, progress: Callable[[str], None]) -> list[Line]:
     ]
 
 
-def _table(tasks: int) -> tuple[ClusterState, list[NodeView]]:
+def _state(tasks: int) -> tuple[ClusterState, list[NodeView]]:
     """Tasks of four priorities, from 50 origins, some with tags; nodes with 20 slots."""
-    table = ClusterState()
+    state = ClusterState()
     members = [
         Member(
             id=f"n{number:02}", name=f"node{number}", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8001", slots=20,
@@ -51,12 +51,12 @@ def _table(tasks: int) -> tuple[ClusterState, list[NodeView]]:
         )
         for number in range(NODES)
     ]  # fmt: skip
-    apply(table, Proposal(id="crew", at=NOW, node="a", commands=tuple(map(Register, members))))
+    apply(state, Proposal(id="crew", at=NOW, node="a", commands=tuple(map(Register, members))))
     for start in range(0, tasks, 500):
         commands = tuple(Submit(f"{n:016x}", _spec(n)) for n in range(start, min(tasks, start + 500)))
-        apply(table, Proposal(id=f"s{start}", at=NOW, node="a", commands=commands))
+        apply(state, Proposal(id=f"s{start}", at=NOW, node="a", commands=commands))
     report = StatusReport(node="", disk_free=10**13, disk_total=10**13, peak_speed=10_000_000)
-    return table, [NodeView(member=m, report=report, silent_for=0.1, online=True) for m in members]
+    return state, [NodeView(member=m, report=report, silent_for=0.1, online=True) for m in members]
 
 
 def _spec(number: int) -> TaskSpec:

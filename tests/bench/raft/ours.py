@@ -61,10 +61,10 @@ class Pulse:
 
 
 class Table:
-    """Implement `StateMachine` with the product's own table and encoding."""
+    """Implement `StateMachine` with the product's own state and encoding."""
 
     def __init__(self) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.counted = 0
         self.frozen_at = 0.0
         self.froze_s = 0.0
@@ -73,7 +73,7 @@ class Table:
         if payload.startswith(FILL):
             first = int(payload[len(FILL) :])
             for number in range(first, first + FILL_ROWS):
-                self.table.load(task(number))
+                self.state.load(task(number))
         else:
             self.counted += 1
 
@@ -82,15 +82,15 @@ class Table:
 
     def snapshot(self) -> Callable[[], Iterable[bytes]]:
         self.frozen_at = time.monotonic()
-        taken = snapshot.take(self.table)
+        taken = snapshot.take(self.state)
         self.froze_s = time.monotonic() - self.frozen_at
         return lambda: log_codec.encode_snapshot(taken)
 
     def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
         return partial(self._put, log_codec.decode_snapshot(chunks))
 
-    def _put(self, table: ClusterState) -> None:
-        self.table = table
+    def _put(self, state: ClusterState) -> None:
+        self.state = state
 
 
 class Unsynced:
@@ -184,7 +184,7 @@ class Node:
             "applied": status.applied,
             "voters": status.voters,
             "followers": followers,
-            "rows": len(self._machine.table.tasks),
+            "rows": len(self._machine.state.tasks),
         }
 
     async def add_voter(self, *, node: str) -> None:

@@ -133,7 +133,7 @@ async def test_impossible_merge_returns_the_reason(site: FakeSite) -> None:
         wrong = await ask("POST", "/cluster/merge", {"into": 7})
         assert (wrong.status, wrong.body["field"]) == (400, "into")
         assert (await ask("POST", "/cluster/merge", {}, json=False)).status == 415, "a cross-site page cannot send that"
-    assert node.replica.table.successor is None
+    assert node.replica.state.successor is None
     wait_for_merge.cancel()
 
 

@@ -88,7 +88,7 @@ async def test_calls_without_effect_have_a_time_limit(site: FakeSite, monkeypatc
 
 
 async def test_size_that_a_member_reports_makes_no_huge_bitfield(node: SiteNode) -> None:
-    task = node.replica.table.tasks[f"{0:016x}"]
+    task = node.replica.state.tasks[f"{0:016x}"]
     with memory_below(10):
         tell_status.status_of(msgspec.structs.replace(task, result=Result(total_bytes=2**47, file_count=1)))
 

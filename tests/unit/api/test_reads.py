@@ -163,7 +163,7 @@ async def test_partial_update_keeps_acknowledged_fields(site: FakeSite, behind: 
         site.consensus.stuck.add(behind.me.id)
         await m.replica.propose([SetNodeLimits(m.me.id, NodeLimits(slots=3))])
         assert (await ask("PATCH", "/nodes/m", {"download_limit": 1_000_000})).status == 200
-    assert m.replica.table.members[m.me.id].limits == NodeLimits(slots=3, download_limit=1_000_000)
+    assert m.replica.state.members[m.me.id].limits == NodeLimits(slots=3, download_limit=1_000_000)
 
 
 async def test_aria2_read_includes_the_write_that_another_node_has_just_confirmed(
@@ -173,7 +173,7 @@ async def test_aria2_read_includes_the_write_that_another_node_has_just_confirme
         for count in range(1, 4):
             site.consensus.stuck.add(behind.me.id)
             await site.nodes["m"].replica.change(Submit(str(count) * 16, SPEC))
-            assert (await rpc.call("getGlobalStat"))["numWaiting"] == str(len(site.nodes["m"].replica.table.tasks))
+            assert (await rpc.call("getGlobalStat"))["numWaiting"] == str(len(site.nodes["m"].replica.state.tasks))
 
 
 async def test_roles_are_reported_by_id(site: FakeSite) -> None:
@@ -201,11 +201,11 @@ async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatc
         assert (refused.status, refused.body["code"]) == (409, "conflict")
         refused = await ask("DELETE", "/nodes/m?force=perhaps")
         assert (refused.status, refused.body["field"]) == (400, "force")
-        assert leader.me.id in follower.replica.table.members
+        assert leader.me.id in follower.replica.state.members
         done = await ask("DELETE", "/nodes/m?force=true")
         assert done.status == 200
         assert leader.me.id in done.body["message"]
-        assert list(follower.replica.table.members) == [follower.me.id]
+        assert list(follower.replica.state.members) == [follower.me.id]
         assert (await ask("DELETE", "/workers/n?force=true")).body["code"] == "conflict"
 
 

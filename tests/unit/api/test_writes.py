@@ -151,7 +151,7 @@ async def test_batch_accepts_or_refuses_each_task_separately(site: FakeSite, ask
     status, known = await ask("POST", "/tasks/batch", {"tasks": tasks})
     assert (status, known["accepted"], known["refused"]) == (200, 1, 2)
     assert [item.get("problem", {}).get("code") for item in known["results"]] == [None, "invalid_input", "duplicate"]
-    assert known["results"][0]["id"] in site.nodes["m"].replica.table.tasks
+    assert known["results"][0]["id"] in site.nodes["m"].replica.state.tasks
     assert (await ask.refused("POST", "/tasks/batch", {"tasks": [{"url": "http://o/1", "x": 1}]}))[0] == 400
     assert (await ask.refused("POST", "/tasks/batch", {"tasks": [{}] * 10_001}))[:2] == (400, "tasks")
 

@@ -1,4 +1,4 @@
-"""Corrections that need a special disk or timing. `contract/test_aria2_egress.py` tests the others with a real aria2c."""
+"""Corrections that need a special disk or timing. `test_aria2_egress_proxy.py` tests the others with a real aria2c."""
 
 from pathlib import Path
 

@@ -331,9 +331,9 @@ async def test_global_limits_are_the_sum_of_all_nodes(site: FakeSite, rpc: RpcCl
     changes = {"max-concurrent-downloads": "7", "max-overall-download-limit": "1M", "split": "3", "dir": "/downloads/all",
                "http-passwd": "secret", "log": "/etc/x", "save-session": "/etc/x"}  # fmt: skip
     assert await rpc.call("changeGlobalOption", changes) == "OK"
-    members = site.nodes["m"].replica.table.members.values()
+    members = site.nodes["m"].replica.state.members.values()
     assert sorted(member.limits.slots or 0 for member in members) == [3, 4]
-    assert site.nodes["m"].replica.table.settings.speed_limit == 1024 * 1024
+    assert site.nodes["m"].replica.state.settings.speed_limit == 1024 * 1024
     async with served(site, "n") as other:
         shown = await other.call("getGlobalOption")
         assert {name: shown.get(name) for name in changes} == changes | {

@@ -138,7 +138,7 @@ async def test_drain_and_undrain_show_the_state_of_the_node(site: ServedSite, ru
     ran = await run("node", "drain", "pi", "--finish-within", "10m")
     assert (ran.code, ran.err) == (0, "")
     assert "◐ draining" in ran.out and "pi  2 tasks left; running downloads may finish until" in ran.out
-    assert site.leader().replica.table.members[pi].drain_until == site.clock.now() + 600_000
+    assert site.leader().replica.state.members[pi].drain_until == site.clock.now() + 600_000
     for arguments in (["status"], ["node", "ls"], ["node", "show", "pi"]):
         assert "2 tasks left" in (await run(*arguments)).out
     await site.complete(one)
@@ -269,9 +269,9 @@ async def test_settings_are_shown(site: ServedSite, run: Run) -> None:
 async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     async def change(*arguments: str, **changes: Any) -> Ran:
         """Run `settings set`, and check that it makes these changes and no others."""
-        expected = msgspec.structs.replace(site.leader().replica.table.settings, **changes)
+        expected = msgspec.structs.replace(site.leader().replica.state.settings, **changes)
         ran = await run("settings", "set", *arguments)
-        assert (ran.code, ran.err, site.leader().replica.table.settings) == (0, "", expected)
+        assert (ran.code, ran.err, site.leader().replica.state.settings) == (0, "", expected)
         return ran
 
     pairs = ["strategy=tags", "min_free=2GB", "origin_limits.a.example:81=4"]
@@ -279,7 +279,7 @@ async def test_settings_are_changed(site: ServedSite, run: Run) -> None:
     assert "tags" in ran.out and "2 GB" in ran.out
     pairs = ["origin_limits.a.example:81=", "origin_connections=9"]
     ran = await change(*pairs, "-o", "json", origin_limits={}, origin_connections=9)
-    assert msgspec.json.decode(ran.out, type=ClusterSettings) == site.leader().replica.table.settings
+    assert msgspec.json.decode(ran.out, type=ClusterSettings) == site.leader().replica.state.settings
     pairs = ["node_timeout=1m30s", "slots=8", "retry_delay=0.5", "max_attempts=9"]
     ran = await change(*pairs, node_timeout=90.0, slots=8, retry_delay=0.5, max_attempts=9)
     shown = {line.split()[0]: line for line in ran.out.splitlines()}

@@ -72,13 +72,13 @@ async def test_wrong_clock_of_one_node_delays_nobody() -> None:
     for node in site.nodes.values():
         for other in site.nodes.values():
             node.node_status.update(StatusReport(node=other.me.id, clock=other.clock.machine_now()))
-        node.clock.correct(node.replica.table.members, site.consensus.leader)
+        node.clock.correct(node.replica.state.members, site.consensus.leader)
 
     busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5)
     assert await wrong.replica.propose([busy]) == [None]
     await site.settled()
-    table = right[0].replica.table
-    due = [table.tasks["t"].not_before, *(hold.until for hold in table.holds.values())]
+    state = right[0].replica.state
+    due = [state.tasks["t"].not_before, *(hold.until for hold in state.holds.values())]
     assert all(0 < deadline - site.clock.now() < 60_000 for deadline in due)
     for node in site.nodes.values():
         assert 'cluster.clock_ahead {"node":"w","time":"60 min"}' in node.cluster_status.status().problem_codes
@@ -115,15 +115,15 @@ def test_starting_leader_takes_the_agreed_time() -> None:
 async def test_deadlines_from_the_future_are_corrected(retry_after: int) -> None:
     site = FakeSite()
     [node] = await site.up("a")
-    now, table, me = site.clock.now(), node.replica.table, node.me.id
+    now, state, me = site.clock.now(), node.replica.state, node.me.id
     scheduled = msgspec.structs.replace(SPEC, not_before=now + 5 * HOUR_MS)
     busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5, retry_after)
     commands = (Submit("s", scheduled), Submit("t", SPEC), Assign("t", 1, me, ""), busy, Drain(me, now + HOUR_MS + 9))
-    assert deadlines.check(table, now) is None
-    apply(table, Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
-    rewind = deadlines.check(table, now)
+    assert deadlines.check(state, now) is None
+    apply(state, Proposal(id="ahead", at=now + HOUR_MS, node=me, commands=commands))
+    rewind = deadlines.check(state, now)
     assert rewind is not None
     await site.commit(rewind)
-    assert {table.tasks["t"].not_before, *(hold.until for hold in table.holds.values())} == {now + retry_after}
-    assert (table.tasks["s"].not_before, table.members[me].drain_until) == (scheduled.not_before, now + 9)
-    assert deadlines.check(table, now) is None
+    assert {state.tasks["t"].not_before, *(hold.until for hold in state.holds.values())} == {now + retry_after}
+    assert (state.tasks["s"].not_before, state.members[me].drain_until) == (scheduled.not_before, now + 9)
+    assert deadlines.check(state, now) is None

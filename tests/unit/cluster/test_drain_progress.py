@@ -53,7 +53,7 @@ async def test_remaining_transfers_are_counted(site: FakeSite, asked_first: bool
         assert [len(leftovers.left_on(node)) for node in (M, N)] == counts, command
 
 
-async def test_replaced_table_is_counted_again(site: FakeSite) -> None:
+async def test_replaced_state_is_counted_again(site: FakeSite) -> None:
     replica = site.nodes["n"].replica
     leftovers = DrainProgress(replica)
     await site.commit(Submit(A, SPEC), Assign(A, 1, M, ""), Start(A, 1), Move(A, 2, N, "", transfer=True))

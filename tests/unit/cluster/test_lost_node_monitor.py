@@ -58,12 +58,12 @@ def send_reports(site: FakeSite, names: str) -> None:
 
 def led(site: FakeSite) -> int:
     """Return the term of the latest recorded leader."""
-    return site.leader().replica.table.term
+    return site.leader().replica.state.term
 
 
 def missed(site: FakeSite, name: str, *, at: str = "") -> int:
-    table = site.nodes[at].replica.table if at else site.leader().replica.table
-    return table.members[site.nodes[name].me.id].lost_since
+    state = site.nodes[at].replica.state if at else site.leader().replica.state
+    return state.members[site.nodes[name].me.id].lost_since
 
 
 async def away(site: FakeSite, name: str, seconds: float) -> None:
@@ -99,9 +99,9 @@ async def test_long_lost_node_is_removed(site: FakeSite, monkeypatch: pytest.Mon
     await away(site, "c", FORGET - TIMEOUT - 1)
     await looked(site, monkeypatch)
     gone = site.nodes["c"].me.id
-    assert gone in site.leader().replica.table.members
+    assert gone in site.leader().replica.state.members
     await away(site, "c", 0.1)
-    await until(lambda: gone not in site.nodes["b"].replica.table.members)
+    await until(lambda: gone not in site.nodes["b"].replica.state.members)
 
 
 async def test_clock_change_removes_nobody(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -146,10 +146,10 @@ async def test_next_leader_continues_counting(site: FakeSite, monkeypatch: pytes
     send_reports(site, "ab")
     await looked(site, monkeypatch)
     assert led(site) == 2, "the leadership is recorded once"
-    assert [e.kind for e in site.nodes["c"].replica.table.history.entries].count(Kind.LEADER_ELECTED) == 2
+    assert [e.kind for e in site.nodes["c"].replica.state.history.entries].count(Kind.LEADER_ELECTED) == 2
     assert missed(site, "c") == since, "a missing first report does not mean that it is back"
     await away(site, "c", FORGET - TIMEOUT - 0.9)
-    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.table.members)
+    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.state.members)
 
 
 async def test_changed_timeouts_apply_at_once(site: FakeSite) -> None:
@@ -157,7 +157,7 @@ async def test_changed_timeouts_apply_at_once(site: FakeSite) -> None:
     await away(site, "c", 6.1)
     await until(lambda: missed(site, "c") > 0)
     await away(site, "c", 60)
-    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.table.members)
+    await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.state.members)
 
 
 async def test_failed_mark_is_retried(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

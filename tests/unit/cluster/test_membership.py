@@ -167,8 +167,8 @@ async def test_joined_node_is_registered_as_learner(site: FakeSite) -> None:
     await node.local_node.register()
     assert site.consensus.voters == [leader.me.id], "voters are chosen elsewhere"
     await site.settled()
-    assert leader.replica.table.members[node.me.id].name == "a"
-    assert node.replica.table.members[node.me.id].joined_at == site.clock.now()
+    assert leader.replica.state.members[node.me.id].name == "a"
+    assert node.replica.state.members[node.me.id].joined_at == site.clock.now()
     assert site.peers.calls == [("request_join", leader.api_address)]
 
 
@@ -179,13 +179,13 @@ async def test_drained_and_limited_node_is_registered_once(site: FakeSite) -> No
     await node.local_node.register()
     await leader.replica.propose([Drain(node.me.id, 0), SetNodeLimits(node.me.id, NodeLimits(slots=9))])
     await site.settled()
-    known = leader.replica.table.members[node.me.id]
-    entries = len(leader.replica.table.recent_proposals)
+    known = leader.replica.state.members[node.me.id]
+    entries = len(leader.replica.state.recent_proposals)
     async with asyncio.timeout(5):
         await node.local_node.register()
     await site.settled()
-    assert leader.replica.table.members[node.me.id] == known
-    assert len(leader.replica.table.recent_proposals) == entries, "nothing to register"
+    assert leader.replica.state.members[node.me.id] == known
+    assert len(leader.replica.state.recent_proposals) == entries, "nothing to register"
 
 
 async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
@@ -196,7 +196,7 @@ async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
     with patch.object(node.data_folder, "record_log", wraps=node.data_folder.record_log) as record_log:
         registering = asyncio.create_task(node.local_node.register())
         await until(lambda: record_log.await_args_list == [call(WELCOME.cluster_id)])
-    assert node.me.id not in leader.replica.table.members
+    assert node.me.id not in leader.replica.state.members
     site.consensus.full = False
     await asyncio.wait_for(registering, 5)
 
@@ -211,7 +211,7 @@ async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> 
         registering = asyncio.create_task(node.local_node.register())
         await turns()
     record_log.assert_not_called()
-    assert node.me.id not in leader.replica.table.members
+    assert node.me.id not in leader.replica.state.members
     site.consensus.stuck.clear()
     site.consensus._settle()
     await asyncio.wait_for(registering, 5)
@@ -235,14 +235,14 @@ async def test_node_registers_only_after_changes(site: FakeSite) -> None:
     await node.local_node.register()
     entries = len(site.consensus._log)
     assert entries == 1
-    joined_at = node.replica.table.members[node.me.id].joined_at
+    joined_at = node.replica.state.members[node.me.id].joined_at
     site.clock.advance(60)
     await node.local_node.register()
     assert len(site.consensus._log) == entries
     node.local_node.member = msgspec.structs.replace(node.me, slots=9)
     await node.local_node.register()
     assert len(site.consensus._log) == entries + 1
-    member = node.replica.table.members[node.me.id]
+    member = node.replica.state.members[node.me.id]
     assert (member.slots, member.joined_at) == (9, joined_at)
 
 
@@ -313,7 +313,7 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
         node = await joined(site, "a", leader.api_address)
         await node.local_node.register()
         await until(lambda: len(leader.data_folder.memberships) == 2)
-        await until(lambda: node.me.id in leader.replica.table.members)
+        await until(lambda: node.me.id in leader.replica.state.members)
         site.consensus.voters.append(node.me.id)
         site.consensus.depose()
         site.consensus.lead(node.me.id)
@@ -402,10 +402,10 @@ async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> Non
         await asyncio.sleep(0.02)
         assert node.local_node.announcement().address == "m"
         node.address = "10.0.0.7"
-        await until(lambda: other.replica.table.members[node.me.id].raft_address == "10.0.0.7:8001")
+        await until(lambda: other.replica.state.members[node.me.id].raft_address == "10.0.0.7:8001")
         await until(lambda: lan.air.entries[node.me.id].address == "10.0.0.7")
         await until(lambda: (node.local_node.membership or WELCOME).peers.get(node.me.id) == "10.0.0.7:8001")
-    assert other.replica.table.members[node.me.id].api_address == "10.0.0.7:8000"
+    assert other.replica.state.members[node.me.id].api_address == "10.0.0.7:8000"
 
 
 async def test_failed_address_change_is_retried(site: FakeSite) -> None:
@@ -415,9 +415,9 @@ async def test_failed_address_change_is_retried(site: FakeSite) -> None:
     async with background_tasks(node.local_node.run()):
         node.address = "10.0.0.7"
         await until(lambda: node.local_node.member.address == "10.0.0.7")
-        assert other.replica.table.members[node.me.id].address == "m"
+        assert other.replica.state.members[node.me.id].address == "m"
         site.consensus.full = False
-        await until(lambda: other.replica.table.members[node.me.id].address == "10.0.0.7")
+        await until(lambda: other.replica.state.members[node.me.id].address == "10.0.0.7")
 
 
 async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
@@ -429,14 +429,14 @@ async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
         node.address = "10.0.0.7"
         await until(lambda: node.local_node.member.address == "10.0.0.7")
         await asyncio.sleep(0.02)
-    assert node.me.id not in node.replica.table.members
+    assert node.me.id not in node.replica.state.members
     await node.local_node.register()
-    assert node.me.id in node.replica.table.members, "but when it is started again"
+    assert node.me.id in node.replica.state.members, "but when it is started again"
 
 
 async def test_leader_and_own_lead_are_known(site: FakeSite) -> None:
     leader, follower = await site.up("mn")
-    assert leader.local_node.leader() == follower.local_node.leader() == leader.replica.table.members[leader.me.id]
+    assert leader.local_node.leader() == follower.local_node.leader() == leader.replica.state.members[leader.me.id]
     assert leader.local_node.require_lead() == site.consensus.term
     with pytest.raises(NoLeader):
         follower.local_node.require_lead()

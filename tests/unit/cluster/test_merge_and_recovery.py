@@ -349,11 +349,11 @@ async def test_leader_merges_into_recovered_cluster(world: World, monkeypatch: p
     leader, follower = await world.node("a", ALONE), await world.node("b", ALONE)
     second = leaving(follower)
     await world.looks(follower, monkeypatch)
-    assert leader.replica.table.successor is None, "the leader decides that"
+    assert leader.replica.state.successor is None, "the leader decides that"
     assert calls(world, "request_join") == []
     first = leaving(leader)
     one, other = await asyncio.wait_for(asyncio.gather(first, second), 5)
-    assert one == other == leader.replica.table.successor
+    assert one == other == leader.replica.state.successor
     assert (one.cluster_id, one.recovered_from) == (GROWN, ALONE)
     assert calls(world, "request_join") == [heir.api_address]
 
@@ -375,7 +375,7 @@ async def test_successor_without_proof_is_not_followed(
         world.clock.advance(LEADERLESS_S)
     await world.looks(own, monkeypatch)
     assert not wait_for_merge.done()
-    assert own.replica.table.successor is None
+    assert own.replica.state.successor is None
     assert bool(calls(world, "request_join")) == (claim == "recovered" or not led)
     assert [received.node_name for received in own.cluster_merge.find_cluster(GROWN)] == ["g"]
     await ended(wait_for_merge)
@@ -494,11 +494,11 @@ async def test_two_clusters_merge(world: World) -> None:
         await asyncio.wait_for(follower.cluster_merge.merge(GROWN[:3]), 5)
         assert belongs(follower) == GROWN
         await until(lambda: belongs(leader) == GROWN and leader.replica.import_done)
-        await until(lambda: set(leader.replica.table.members) == {"g" * 8, "a" * 8, "b" * 8})
-    table = grown.replica.table
-    assert list(table.tasks) == [U, T]
-    assert table.tasks[T].node == follower.me.id
-    assert (list(table.merged_clusters), list(table.removed_ids)) == ([ALONE], [V])
+        await until(lambda: set(leader.replica.state.members) == {"g" * 8, "a" * 8, "b" * 8})
+    state = grown.replica.state
+    assert list(state.tasks) == [U, T]
+    assert state.tasks[T].node == follower.me.id
+    assert (list(state.merged_clusters), list(state.removed_ids)) == ([ALONE], [V])
     assert pending_imports(follower) == pending_imports(leader) == []
 
 
@@ -518,7 +518,7 @@ async def test_merge_needs_another_cluster(world: World) -> None:
     world.site.peers.unreachable |= {one.api_address, two.api_address}
     with pytest.raises(Conflict, match="refused"):
         await own.cluster_merge.merge(GROWN[:1])
-    assert own.replica.table.successor is None
+    assert own.replica.state.successor is None
     assert not wait_for_merge.done()
     await ended(wait_for_merge)
 
@@ -570,8 +570,8 @@ async def test_recovery_needs_lost_majority(world: World) -> None:
     assert now and now.cluster_id != ALONE
     assert (now.recovered_from, now.single_node, now.peers) == (ALONE, False, {own.me.id: own.me.raft_address})
     assert now.key != ALONE
-    assert list(own.replica.table.tasks) == [T]
-    assert list(own.replica.table.merged_clusters) == [ALONE], "so that the others may come"
+    assert list(own.replica.state.tasks) == [T]
+    assert list(own.replica.state.merged_clusters) == [ALONE], "so that the others may come"
 
 
 # -- the move ---------------------------------------------------------------------------------------------------
@@ -589,7 +589,7 @@ async def test_state_is_saved_before_membership(world: World, monkeypatch: pytes
     await own.cluster_merge.switch_to(INTO)
     assert [name for name, _, _ in spy.mock_calls] == writes
     assert own.local_node.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
-    assert (own.replica.table.tasks, own.replica.table.members, own.replica.import_done) == ({}, {}, False)
+    assert (own.replica.state.tasks, own.replica.state.members, own.replica.import_done) == ({}, {}, False)
     pending_import = await own.data_folder.pending_import(GROWN)
     assert pending_import
     assert (pending_import.source, pending_import.target) == (ALONE, GROWN)
@@ -607,7 +607,7 @@ async def test_node_killed_before_saving_membership_stays(world: World, monkeypa
     with pytest.raises(KeyError):
         await own.cluster_merge.switch_to(INTO)
     assert belongs(own) == ALONE
-    assert list(own.replica.table.tasks) == [T]
+    assert list(own.replica.state.tasks) == [T]
     assert own.replica.import_done
     await own.data_folder.tidy(ALONE)  # as at the next start
     assert pending_imports(own) == []
@@ -628,21 +628,21 @@ async def test_node_killed_during_second_move_keeps_first_import(world: World, m
         await own.cluster_merge.switch_to(INTO)
     await own.data_folder.tidy(ALONE)
     await own.cluster_merge.import_state()
-    assert list(own.replica.table.tasks) == [U]
+    assert list(own.replica.state.tasks) == [U]
 
 
 # -- importing state --------------------------------------------------------------------------------------------
 
 
-def table_of(*commands: Command) -> ClusterState:
-    table = ClusterState()
-    outcomes = apply(table, Proposal(id="old", at=5, node="a", commands=commands)).outcomes
+def state_of(*commands: Command) -> ClusterState:
+    state = ClusterState()
+    outcomes = apply(state, Proposal(id="old", at=5, node="a", commands=commands)).outcomes
     assert set(outcomes) <= {None}
-    return table
+    return state
 
 
-def packed(of: str, into: str, *commands: Command, table: ClusterState | None = None) -> PendingImport:
-    chunks = list(log_codec.encode_snapshot(take(table or table_of(*commands))))
+def packed(of: str, into: str, *commands: Command, state: ClusterState | None = None) -> PendingImport:
+    chunks = list(log_codec.encode_snapshot(take(state or state_of(*commands))))
     return PendingImport(source=of, target=into, chunks=chunks)
 
 
@@ -670,11 +670,11 @@ async def test_all_state_is_imported(world: World, arriving: SiteNode, monkeypat
     await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, *old))
     before = len(logged_commands(world, GROWN))
     await arriving.cluster_merge.import_state()
-    table = arriving.replica.table
-    assert list(table.tasks) == [row.task for row in rows[1:]], "in their order"
-    assert table.tasks[rows[3].task].assigned_to == BOB.id
-    assert (BOB.id in table.members, list(table.removed_ids)) == (True, [rows[0].task])
-    assert list(table.merged_clusters) == [ALONE, THIRD]
+    state = arriving.replica.state
+    assert list(state.tasks) == [row.task for row in rows[1:]], "in their order"
+    assert state.tasks[rows[3].task].assigned_to == BOB.id
+    assert (BOB.id in state.members, list(state.removed_ids)) == (True, [rows[0].task])
+    assert list(state.merged_clusters) == [ALONE, THIRD]
     commands = logged_commands(world, GROWN)[before:]
     assert isinstance(commands[0], ImportMember), "no task names an unknown node"
     assert commands[-2:] == [RecordMerge(THIRD), RecordMerge(ALONE)]
@@ -702,15 +702,15 @@ async def test_import_is_retried_until_complete(world: World, arriving: SiteNode
     assert pending_imports(arriving), "a crash now loses nothing"
     world.clusters[GROWN].full = False
     await asyncio.wait_for(unpacking, 5)
-    assert list(arriving.replica.table.tasks) == [T]
+    assert list(arriving.replica.state.tasks) == [T]
     assert pending_imports(arriving) == []
 
 
 async def test_state_imported_by_another_member_is_skipped(world: World, arriving: SiteNode) -> None:
     """All members of a closed cluster have the same state."""
-    closed = table_of(Submit(T, SPEC), MergeInto(INTO))
+    closed = state_of(Submit(T, SPEC), MergeInto(INTO))
     await arriving.replica.propose([RecordMerge(ALONE, complete=True)])
-    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, table=closed))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, state=closed))
     before = world.clusters[GROWN].last
     await arriving.cluster_merge.import_state()
     assert world.clusters[GROWN].last == before
@@ -727,12 +727,12 @@ async def test_state_is_imported_unless_merged_before(
     world: World, arriving: SiteNode, closed: bool, merged_clusters: RecordMerge | None
 ) -> None:
     """A closed state is imported once. Otherwise every member imports its own, because they may differ."""
-    table = table_of(Submit(T, SPEC), *((MergeInto(INTO),) if closed else ()))
+    state = state_of(Submit(T, SPEC), *((MergeInto(INTO),) if closed else ()))
     if merged_clusters:
         await arriving.replica.propose([merged_clusters])
-    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, table=table))
+    await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, state=state))
     await arriving.cluster_merge.import_state()
-    assert list(arriving.replica.table.tasks) == [T]
+    assert list(arriving.replica.state.tasks) == [T]
 
 
 async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode) -> None:
@@ -741,9 +741,9 @@ async def test_repeated_import_changes_nothing(world: World, arriving: SiteNode)
             packed(ALONE, GROWN, Register(BOB), Submit(T, SPEC), Submit(U, SPEC), Remove(U))
         )
         await arriving.cluster_merge.import_state()
-    table = arriving.replica.table
-    assert (list(table.tasks), list(table.removed_ids), list(table.merged_clusters)) == ([T], [U], [ALONE])
-    assert table.next_seq == 2
+    state = arriving.replica.state
+    assert (list(state.tasks), list(state.removed_ids), list(state.merged_clusters)) == ([T], [U], [ALONE])
+    assert state.next_seq == 2
 
 
 async def test_unfinished_import_moves_along(world: World) -> None:
@@ -756,9 +756,9 @@ async def test_unfinished_import_moves_along(world: World) -> None:
     assert pending_imports(own) == [GROWN]
     await own.local_node.register()
     await own.cluster_merge.import_state()
-    table = own.replica.table
-    assert list(table.tasks) == [T, U]
-    assert (list(table.merged_clusters), list(table.removed_ids), BOB.id in table.members) == (
+    state = own.replica.state
+    assert list(state.tasks) == [T, U]
+    assert (list(state.merged_clusters), list(state.removed_ids), BOB.id in state.members) == (
         [ALONE, THIRD],
         [V],
         True,
@@ -773,13 +773,13 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
     grown = await world.node("g", GROWN)
     into = await grown.local_node.admit(applicant("b", from_cluster=ALONE))
     await own.replica.change(MergeInto(into))
-    await until(lambda: other.replica.table.successor is not None)
+    await until(lambda: other.replica.state.successor is not None)
     for node in (other, own):
         await world.go(node, into)
         await node.local_node.register()
         await node.cluster_merge.import_state()
-    assert list(grown.replica.table.tasks) == [T, U]
-    assert set(grown.replica.table.merged_clusters) == {ALONE, THIRD}
+    assert list(grown.replica.state.tasks) == [T, U]
+    assert set(grown.replica.state.merged_clusters) == {ALONE, THIRD}
 
 
 async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
@@ -795,7 +795,7 @@ async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
     await world.go(arriving, into)
     await arriving.local_node.register()
     await arriving.cluster_merge.import_state()
-    assert list(third.replica.table.tasks) == [T]
+    assert list(third.replica.state.tasks) == [T]
 
 
 LONG = TaskSpec(urls=(f"http://origin/{'x' * (MAX_PROPOSAL_BYTES - 4000)}",))
@@ -809,7 +809,7 @@ async def test_too_large_row_is_imported_without_history(world: World, arriving:
     assert len(msgspec.msgpack.encode(ImportTask(row))) > MAX_PROPOSAL_BYTES
     await arriving.data_folder.save_pending_import(pending_import)
     await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
-    there = arriving.replica.table.tasks
+    there = arriving.replica.state.tasks
     assert list(there) == [T, U]
     assert there[U].spec == LONG
     assert there[U].result == msgspec.structs.replace(RESULT, files=())
@@ -834,7 +834,7 @@ async def test_too_large_row_is_skipped(world: World, arriving: SiteNode) -> Non
 
     arriving.replica.propose = propose  # type: ignore[method-assign,assignment]
     await asyncio.wait_for(arriving.cluster_merge.import_state(), 5)
-    assert {T, V} <= set(arriving.replica.table.tasks)
+    assert {T, V} <= set(arriving.replica.state.tasks)
     assert arriving.replica.import_done
 
 
@@ -848,7 +848,7 @@ async def test_secrets_are_encrypted_for_new_cluster(world: World) -> None:
     assert into
     await world.go(node, into)
     await node.cluster_merge.import_state()
-    await until(lambda: spec in other.replica.table.tasks)
+    await until(lambda: spec in other.replica.state.tasks)
     there = other.task(spec).spec
     assert there != before and "s3cret" not in repr(there)
     for member in (node, other):
@@ -874,14 +874,14 @@ async def test_merge_keeps_settings_drains_and_statistics_once(world: World) -> 
     settings = ClusterSettings(slots=1, max_attempts=9, notify=alone.credentials.encrypt_url("ntfy://topic"))
     await alone.replica.propose([UpdateSettings(settings), Drain(alone.me.id, 7), RecordUsage(usage)])
     await other.replica.change(UpdateSettings(ClusterSettings(slots=2)))
-    late_import = list(export_commands(alone.replica.table, ALONE))
+    late_import = list(export_commands(alone.replica.state, ALONE))
     async with background_tasks(world.lives(alone)):
         await asyncio.sleep(0)
         await alone.cluster_merge.merge(GROWN)
-    table = other.replica.table
-    assert (table.settings.slots, table.settings.max_attempts, table.members[alone.me.id].drain_until) == (2, 9, 7)
-    assert other.credentials.decrypt_url(table.settings.notify) == "ntfy://topic"
+    state = other.replica.state
+    assert (state.settings.slots, state.settings.max_attempts, state.members[alone.me.id].drain_until) == (2, 9, 7)
+    assert other.credentials.decrypt_url(state.settings.notify) == "ntfy://topic"
 
     await other.replica.propose([UpdateSettings(ClusterSettings()), Undrain(alone.me.id), *late_import])
-    assert (table.settings, table.members[alone.me.id].drain_until) == (ClusterSettings(), None)
-    assert table.usage == {usage.day: usage}
+    assert (state.settings, state.members[alone.me.id].drain_until) == (ClusterSettings(), None)
+    assert state.usage == {usage.day: usage}

@@ -43,7 +43,7 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
     await site.commit(Submit(A, SPEC), Assign(A, 1, gone.me.id, ""))
     taken = await node.node_actions.remove("n", force=False)
     assert taken.id == gone.me.id
-    assert gone.me.id not in node.replica.table.members
+    assert gone.me.id not in node.replica.state.members
     node.node_status.update(StatusReport(node=node.me.id, disk_free=10**12))
     async with background_tasks(node.task_scheduler.run()):
         await until(lambda: node.task(A).state is TaskState.PENDING)
@@ -59,9 +59,9 @@ async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNo
     node.node_status.update(StatusReport(node=other.me.id))
     with pytest.raises(Conflict, match="--force"):
         await node.node_actions.remove("n", force=False)
-    assert other.me.id in node.replica.table.members
+    assert other.me.id in node.replica.state.members
     await node.node_actions.remove("n", force=True)
-    assert other.me.id not in node.replica.table.members
+    assert other.me.id not in node.replica.state.members
 
 
 async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> None:
@@ -73,19 +73,19 @@ async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> No
 async def test_follower_can_remove_node(site: FakeSite) -> None:
     follower = site.nodes["n"]
     await follower.node_actions.remove("m", force=True)
-    assert list(follower.replica.table.members) == [follower.me.id]
+    assert list(follower.replica.state.members) == [follower.me.id]
 
 
 async def test_node_is_drained_and_undrained(site: FakeSite, node: SiteNode) -> None:
     drained = await node.node_actions.drain("n", 60)
-    assert node.replica.table.members[drained.id].drain_until == site.clock.now() + 60_000
+    assert node.replica.state.members[drained.id].drain_until == site.clock.now() + 60_000
     await node.node_actions.drain("n", 0)
-    assert node.replica.table.members[drained.id].drain_until == site.clock.now(), (
+    assert node.replica.state.members[drained.id].drain_until == site.clock.now(), (
         "a repeated drain restarts the deadline"
     )
     for _ in range(2):
         await node.node_actions.undrain("n")
-        assert node.replica.table.members[drained.id].drain_until is None
+        assert node.replica.state.members[drained.id].drain_until is None
     with pytest.raises(NotFound):
         await node.node_actions.drain("x", 0)
     with pytest.raises(NotFound):
@@ -94,14 +94,14 @@ async def test_node_is_drained_and_undrained(site: FakeSite, node: SiteNode) -> 
 
 async def test_patch_changes_only_given_limits(site: FakeSite, node: SiteNode) -> None:
     tuned = await node.node_actions.set_limits("n", NodePatch(slots=9, download_limit=5))
-    assert node.replica.table.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5)
+    assert node.replica.state.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5)
     await node.node_actions.set_limits("n", NodePatch(upload_limit=7))
-    assert node.replica.table.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5, upload_limit=7)
+    assert node.replica.state.members[tuned.id].limits == NodeLimits(slots=9, download_limit=5, upload_limit=7)
     await node.node_actions.set_limits("n", NodePatch(slots=None, download_limit=0))
-    assert node.replica.table.members[tuned.id].limits == NodeLimits(upload_limit=7)
+    assert node.replica.state.members[tuned.id].limits == NodeLimits(upload_limit=7)
     assert (
-        ClusterSettings().slots_of(node.replica.table.members[tuned.id])
-        == node.replica.table.members[tuned.id].slots
+        ClusterSettings().slots_of(node.replica.state.members[tuned.id])
+        == node.replica.state.members[tuned.id].slots
         == 2
     )
     last = site.consensus.last
@@ -119,7 +119,7 @@ async def test_simultaneous_changes_of_limits_are_all_kept(site: FakeSite, node:
     )
     await asyncio.gather(*(members.set_limits("n", patch) for members, patch in patches))
     await site.settled()
-    limits = node.replica.table.members["n" * 8].limits
+    limits = node.replica.state.members["n" * 8].limits
     assert limits == NodeLimits(slots=3, download_limit=5, upload_limit=6)
 
 
@@ -136,7 +136,7 @@ async def test_witness_has_no_tasks_and_limits(site: FakeSite, node: SiteNode) -
 async def test_limits_survive_restart(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     await site.commit(SetNodeLimits(other.me.id, NodeLimits(slots=7)), Register(other.me))
-    assert ClusterSettings().slots_of(node.replica.table.members[other.me.id]) == 7
+    assert ClusterSettings().slots_of(node.replica.state.members[other.me.id]) == 7
 
 
 async def test_unknown_node_in_body_is_invalid_input(node: SiteNode) -> None:

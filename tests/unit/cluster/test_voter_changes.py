@@ -222,7 +222,7 @@ async def test_stopping_node_of_two_releases_vote() -> None:
         goes = site.nodes["n"]
         await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
         assert voting(site) == "m"
-        assert site.nodes["m"].replica.table.members[goes.me.id].vote_released
+        assert site.nodes["m"].replica.state.members[goes.me.id].vote_released
         assert site.leader().me.name == "m"
 
 

@@ -1,4 +1,4 @@
-"""The rules of `domain.membership` for choosing voters."""
+"""The rules for choosing voters."""
 
 import pytest
 

@@ -49,7 +49,7 @@ async def test_reader_gets_later_entries_or_learns_of_gap(site: FakeSite, node: 
     assert history_service.newest == 2
     assert [entry.seq for entry in history_service.since(1) or ()] == [2]
     assert (history_service.since(2), history_service.since(3), history_service.since(-1)) == ([], None, None)
-    node.replica.table.history.entries.popleft()
+    node.replica.state.history.entries.popleft()
     assert history_service.since(0) is None
 
 

@@ -34,7 +34,7 @@ async def test_next_leader_retries_only_the_target_that_failed(site: FakeSite) -
     assert not await m.services.notifications.send_pending()
     await site.settled()
     site.notification_sender.down = set()
-    n.replica.table = snapshot.restore(snapshot.parts(snapshot.take(n.replica.table)))
+    n.replica.state = snapshot.restore(snapshot.parts(snapshot.take(n.replica.state)))
     assert await n.services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [TOPIC, HOOK]
 
@@ -42,7 +42,7 @@ async def test_next_leader_retries_only_the_target_that_failed(site: FakeSite) -
 async def test_hidden_target_can_be_kept(site: FakeSite) -> None:
     services = site.leader().services
     shown = services.settings.show().notify
-    assert "secret" not in shown + services.replica.table.settings.notify
+    assert "secret" not in shown + services.replica.state.settings.notify
     await services.settings.change(SettingsPatch(notify=shown.split()[1]))
     await services.notifications.send_pending()
     assert [url for url, _ in site.notification_sender.sent] == [TOPIC]

@@ -49,7 +49,7 @@ def test_files_end_up_where_requested(wish: dict[str, Any], expected: str) -> No
     model.download(**wish)
     model.settle()
     assert model.stored_on() == expected
-    assert list(model.table.tasks) == ["t"]
+    assert list(model.state.tasks) == ["t"]
 
 
 def test_copy_of_lost_node_is_replaced() -> None:
@@ -64,14 +64,14 @@ def test_copy_of_lost_node_is_replaced() -> None:
 def test_copy_goes_to_node_with_room() -> None:
     model = DeliveryModel("abcd")
     model.download(copies=3)
-    assert [member.id for member in copy_placement.plan(model.table, model.task, {"b": 6, "c": 7}).copy_to] == ["c"]
+    assert [member.id for member in copy_placement.plan(model.state, model.task, {"b": 6, "c": 7}).copy_to] == ["c"]
 
 
 def test_canceled_copy_is_made_elsewhere() -> None:
     model = DeliveryModel("abc")
     model.download(copies=2)
     model.apply(*model.decide())
-    model.apply(Cancel(model.table.copies_of("t")[0].id))
+    model.apply(Cancel(model.state.copies_of("t")[0].id))
     model.settle()
     assert model.stored_on() == "ac"
 
@@ -90,10 +90,10 @@ def test_copies_follow_download_only_while_it_runs() -> None:
     model = DeliveryModel("abc")
     model.apply(Submit("t", TaskSpec(urls=LINK, copies="all")), Assign("t", 1, "a", ""), Start("t", 1, 10**9))
     model.apply(*model.decide())
-    assert [copy.spec.node for copy in model.table.copies_of("t")] == ["b", "c"]
+    assert [copy.spec.node for copy in model.state.copies_of("t")] == ["b", "c"]
     model.apply(Pause("t"))
     model.apply(*model.decide())
-    assert list(model.table.tasks) == ["t"]
+    assert list(model.state.tasks) == ["t"]
 
 
 @pytest.mark.parametrize(("length", "node", "path"), [(7, "b", "f.1"), (6, "a", "f")])
@@ -103,7 +103,7 @@ def test_move_takes_effect_only_if_all_bytes_arrived(length: int, node: str, pat
     model.apply(Submit("copy", copy_placement.copy_spec(model.task, "b", move=True)), Assign("copy", 1, "b", ""))
     model.disks["b"].add("copy")
     model.apply(Complete("copy", 1, Result(total_bytes=length, file_count=1, files=(FileEntry("f.1", length),))))
-    assert (model.table.history.entries[-1].kind is Kind.TASK_COPIED) == (node == "b")
+    assert (model.state.history.entries[-1].kind is Kind.TASK_COPIED) == (node == "b")
     model.settle()
     assert model.task.result is not None
     assert (model.stored_on(), model.task.node, model.task.result.files[0].path) == (node, node, path)
@@ -141,7 +141,7 @@ def test_same_link_is_accepted_for_another_node(fields: dict[str, Any], refusal:
     model = DeliveryModel("ab", b=BIG)
     model.download()
     assert model.apply(Submit("again", TaskSpec(urls=LINK, **fields), reject_duplicate=True)) == [refusal]
-    assert refusal or model.table.tasks["again"].source == "t"
+    assert refusal or model.state.tasks["again"].source == "t"
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_first_matching_rule_replaces_the_default(fields: dict[str, Any], expect
     model = DeliveryModel("ab")
     rules = "kind=film: disk=big, kind=backup: 2, kind=film: all"
     model.apply(UpdateSettings(ClusterSettings(deliver_to="b", delivery_rules=rules)))
-    spec = with_defaults(TaskSpec(urls=LINK, **fields), model.table)
+    spec = with_defaults(TaskSpec(urls=LINK, **fields), model.state)
     assert (spec.deliver_to, spec.copies) == expected
 
 

@@ -120,7 +120,7 @@ async def test_copy_that_was_deleted_from_disk_is_replaced(site: FakeSite, monke
     (node.download_folder / "d/f").unlink()
     audit = delivery_service.CopyAudit(node.replica, node.adapters.published_files, node.storage)
     async with background_tasks(site.leader().copy_scheduler.run(), audit.run()):
-        await until(lambda: bool(node.replica.table.copies_of(A)))
+        await until(lambda: bool(node.replica.state.copies_of(A)))
     assert [place.node.name for place in node.task_actions.show(A).locations] == ["o"]
 
 

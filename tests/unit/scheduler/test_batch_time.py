@@ -32,8 +32,8 @@ class Link:
         self.got: dict[tuple[str, int], float] = {}
         self.report = StatusReport(node=self.member.id, disk_free=10**12)
 
-    def step(self, table: ClusterState) -> list[Command]:
-        own = {(task.id, task.attempt): task for task in table.assigned_to(self.member.id)}
+    def step(self, state: ClusterState) -> list[Command]:
+        own = {(task.id, task.attempt): task for task in state.assigned_to(self.member.id)}
         self.got = {key: got for key, got in self.got.items() if key in own}
         text: list[Command] = []
         for key in sorted(own.keys() - self.got.keys(), key=lambda key: own[key].seq)[: SLOTS - len(self.got)]:
@@ -54,13 +54,13 @@ class Link:
 
 def seconds(sizes: Sequence[int], rates: Sequence[int], *, cluster_merge: bool = True) -> float:
     """Return the time until the last task finishes, with or without moving queued tasks."""
-    table, now, text = ClusterState(), 0.0, 0
+    state, now, text = ClusterState(), 0.0, 0
 
     def report(*commands: Command) -> None:
         nonlocal text
         text += 1
         at = int(now * 1000) + 1
-        applied = apply(table, Proposal(id=str(text), at=at, node="n0", commands=commands))
+        applied = apply(state, Proposal(id=str(text), at=at, node="n0", commands=commands))
         assert set(applied.outcomes) <= {None}
 
     links = [Link(number, rate) for number, rate in enumerate(rates)]
@@ -68,18 +68,18 @@ def seconds(sizes: Sequence[int], rates: Sequence[int], *, cluster_merge: bool =
     for number, size in enumerate(sizes):
         report(Submit(f"{number:04}", TaskSpec(urls=(f"http://origin/{number}",))), SetFileInfo(f"{number:04}", size))
     known = -REPORT_S
-    while len(table.by_state[TaskState.COMPLETED]) < len(sizes):
+    while len(state.by_state[TaskState.COMPLETED]) < len(sizes):
         if now - known >= REPORT_S:
             known = now
             for link in links:
                 link.report_progress()
         views = [NodeView(member=link.member, report=link.report, silent_for=0.1, online=True) for link in links]
-        while commands := decide(table, views, int(now * 1000) + 1, node_timeout=20):
+        while commands := decide(state, views, int(now * 1000) + 1, node_timeout=20):
             if not cluster_merge and any(isinstance(command, Move) for command in commands):
                 break
             report(*commands)
         for link in links:
-            if ended := link.step(table):
+            if ended := link.step(state):
                 report(*ended)
         now += STEP_S
         assert now < 600, "it does not end"

@@ -41,7 +41,7 @@ def view(member: Member, silent_for: float | None = 0.1, *, online: bool = True,
     return NodeView(member=member, report=report, silent_for=silent_for, online=online)
 
 
-def table(*specs: TaskSpec) -> ClusterState:
+def state_with(*specs: TaskSpec) -> ClusterState:
     made = ClusterState()
     submits = (Submit(f"t{n}", spec) for n, spec in enumerate(specs))
     apply(made, Proposal(id="made", at=1, node="a", commands=(Register(ANN), Register(BOB), Register(CAT), *submits)))
@@ -81,11 +81,11 @@ FREE = message(
 
 
 def test_next_attempt_is_assigned_with_a_reason() -> None:
-    assert decide(table(PLAIN), [view(ANN)], 1, node_timeout=20) == [Assign("t0", 1, "a", FREE)]
+    assert decide(state_with(PLAIN), [view(ANN)], 1, node_timeout=20) == [Assign("t0", 1, "a", FREE)]
 
 
 def test_assignments_within_one_decision_are_counted() -> None:
-    given = decide(table(*[PLAIN] * 9), [view(ANN), view(BOB)], 1, node_timeout=20)
+    given = decide(state_with(*[PLAIN] * 9), [view(ANN), view(BOB)], 1, node_timeout=20)
     assert [one.node for one in given if isinstance(one, Assign)] == ["a", "b", "a", "b", "a", "b", "a", "b"]
 
 
@@ -93,13 +93,13 @@ def test_blocked_line_does_not_block_others() -> None:
     stuck = TaskSpec(urls=PLAIN.urls, tags={"gpu": "yes"}, priority=Priority.URGENT)
     assert [
         one.task
-        for one in decide(table(stuck, stuck, PLAIN), [view(ANN)], 1, node_timeout=20)
+        for one in decide(state_with(stuck, stuck, PLAIN), [view(ANN)], 1, node_timeout=20)
         if isinstance(one, Assign)
     ] == ["t2"]
 
 
 def test_tasks_of_lost_nodes_are_released_before_new_assignments() -> None:
-    made = table(PLAIN, PLAIN)
+    made = state_with(PLAIN, PLAIN)
     apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     release = Release("t0", 1, message("released.silent", node="bob", seconds=20), silent_ms=20_100)
     assign = Assign("t1", 1, "a", FREE)
@@ -110,7 +110,7 @@ def test_tasks_of_lost_nodes_are_released_before_new_assignments() -> None:
 def test_released_tasks_are_reassigned_by_priority() -> None:
     """The remaining node has one slot. The urgent task gets it ahead of tasks already queued there."""
     urgent = TaskSpec(urls=PLAIN.urls, priority=Priority.URGENT)
-    made = table(urgent, *[PLAIN] * 4)
+    made = state_with(urgent, *[PLAIN] * 4)
     given = (Assign("t0", 1, "b", ""), *(Assign(f"t{n}", 1, "a", "") for n in (1, 2, 3)))
     apply(made, Proposal(id="given", at=1, node="a", commands=given))
     crew = [view(ANN), view(BOB, 30.0, online=False)]
@@ -122,13 +122,13 @@ def test_released_tasks_are_reassigned_by_priority() -> None:
 
 
 def test_departed_node_keeps_no_tasks() -> None:
-    made = table(PLAIN)
+    made = state_with(PLAIN)
     apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     assert decide(made, [], 1, node_timeout=20) == [Release("t0", 1, "released.left")]
 
 
 def test_node_that_never_reported_keeps_its_tasks_and_gets_no_more() -> None:
-    made = table(PLAIN, PLAIN)
+    made = state_with(PLAIN, PLAIN)
     apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "b", ""),)))
     unreported = NodeView(member=BOB, report=None, silent_for=None, online=False)
     assert decide(made, [unreported], 1, node_timeout=20) == []
@@ -136,7 +136,7 @@ def test_node_that_never_reported_keeps_its_tasks_and_gets_no_more() -> None:
 
 def test_short_node_timeout_causes_no_reassignment_loop() -> None:
     """After three silent seconds a node is still online, but lost with a timeout of two. It must not get its task back."""
-    made = table(PLAIN)
+    made = state_with(PLAIN)
     apply(made, Proposal(id="given", at=1, node="a", commands=(Assign("t0", 1, "a", ""),)))
     still_online = [view(ANN, 3.0)]
     for step, expected in enumerate((1, 0)):
@@ -147,7 +147,7 @@ def test_short_node_timeout_causes_no_reassignment_loop() -> None:
 
 def test_decision_size_is_limited() -> None:
     wide = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", slots=500)
-    made = table(*[PLAIN] * 200)
+    made = state_with(*[PLAIN] * 200)
     assert len(decide(made, [view(wide)], 1, node_timeout=20)) == MAX_COMMANDS
 
 
@@ -156,7 +156,7 @@ def test_decision_size_is_limited() -> None:
 
 def at_work(*names: str, size: int = 0) -> ClusterState:
     """Tasks t0 … running on ann, with partial data."""
-    made = table(*[PLAIN] * len(names))
+    made = state_with(*[PLAIN] * len(names))
     for n in range(len(names)):
         commit(made, Assign(f"t{n}", 1, "a", ""), Start(f"t{n}", 1, size))
     return made
@@ -226,7 +226,7 @@ def test_pending_task_waits_for_its_data_node_to_return() -> None:
 
 
 def test_full_disk_sheds_only_its_largest_tasks() -> None:
-    made = table(*[PLAIN] * 4)
+    made = state_with(*[PLAIN] * 4)
     for n, size in enumerate((6, 9, 3, 0)):
         commit(made, Assign(f"t{n}", 1, "a", ""), Start(f"t{n}", 1, size * GB))
     progress = doing(t0=(4 * GB, 0, 1), t1=(2 * GB, 0, 1), t2=(3 * GB, 0, 1))
@@ -255,7 +255,7 @@ SPLIT = TaskSpec(urls=("http://one/f",), options={"split": "4"})
 
 
 def test_connections_are_granted_up_to_the_limit() -> None:
-    made = table(SPLIT, SPLIT, SPLIT, OTHER)
+    made = state_with(SPLIT, SPLIT, SPLIT, OTHER)
     commit(made, UpdateSettings(ClusterSettings(origin_limits={"one": 6})))
     text = settle(made, [view(ANN), view(BOB)])
     granted = [(one.task, one.connections) for one in text if isinstance(one, Assign)]
@@ -267,7 +267,7 @@ def test_connections_are_granted_up_to_the_limit() -> None:
 
 
 def test_granted_connections_move_with_the_task() -> None:
-    made = table(SPLIT, SPLIT)
+    made = state_with(SPLIT, SPLIT)
     commit(made, UpdateSettings(ClusterSettings(origin_limits={"one": 6})))
     settle(made, [view(ANN)])
     text = settle(made, [view(drained(ANN, 0)), view(BOB)])
@@ -276,7 +276,7 @@ def test_granted_connections_move_with_the_task() -> None:
 
 
 def test_origin_on_hold_gets_no_tasks_and_its_idle_ones_are_released() -> None:
-    made = table(PLAIN, PLAIN, OTHER, PLAIN)
+    made = state_with(PLAIN, PLAIN, OTHER, PLAIN)
     for n in range(3):
         commit(made, Assign(f"t{n}", 1, "a", ""))
     commit(made, Start("t0", 1), Fail("t0", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000))
@@ -298,7 +298,7 @@ def test_origin_on_hold_gets_no_tasks_and_its_idle_ones_are_released() -> None:
 
 
 def test_short_hold_releases_nothing() -> None:
-    made = table(PLAIN, PLAIN)
+    made = state_with(PLAIN, PLAIN)
     commit(made, Assign("t0", 1, "a", ""), Assign("t1", 1, "a", ""))
     commit(made, Fail("t0", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 10_000))
     assert settle(made, [view(ANN)]) == []
@@ -306,7 +306,7 @@ def test_short_hold_releases_nothing() -> None:
 
 def test_briefly_silent_node_keeps_its_tasks() -> None:
     """It may have started them in the meantime."""
-    made = table(PLAIN, PLAIN)
+    made = state_with(PLAIN, PLAIN)
     commit(made, Assign("t0", 1, "a", ""), Assign("t1", 1, "b", ""))
     commit(made, Fail("t0", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000))
     assert settle(made, [view(ANN), view(BOB, 9.0, online=False)]) == []
@@ -321,7 +321,7 @@ def balance(made: ClusterState, crew: Sequence[NodeView]) -> list[Command]:
 
 
 def queued_on_ann(*specs: TaskSpec) -> ClusterState:
-    made = table(*specs)
+    made = state_with(*specs)
     for n in range(len(specs)):
         commit(made, Assign(f"t{n}", 1, "a", ""))
     return made
@@ -376,7 +376,7 @@ def test_task_with_data_is_not_balanced() -> None:
 
 def sized(*sizes: int, on_ann: int) -> ClusterState:
     """Tasks of these sizes: the first `on_ann` on ann, the rest on bob. Each node runs two."""
-    made = table(*[PLAIN] * len(sizes))
+    made = state_with(*[PLAIN] * len(sizes))
     for n, size in enumerate(sizes):
         commit(made, SetFileInfo(f"t{n}", size), Assign(f"t{n}", 1, "a" if n < on_ann else "b", ""))
     for node in "ab":
@@ -430,7 +430,7 @@ def test_task_does_not_wait_long_beside_a_free_slot() -> None:
 
 
 def test_oversized_task_does_not_block_a_smaller_one() -> None:
-    made = table(*[PLAIN] * 4)
+    made = state_with(*[PLAIN] * 4)
     for n, size in enumerate((10.5, 9.5, 0.01, 0)):
         commit(made, SetFileInfo(f"t{n}", int(size * GB)))
     text = settle(made, [view(ANN, disk_free=MIN_FREE + 10 * GB)])
@@ -438,7 +438,7 @@ def test_oversized_task_does_not_block_a_smaller_one() -> None:
 
 
 def test_oversized_task_does_not_block_one_with_local_data() -> None:
-    made = table(PLAIN, PLAIN)
+    made = state_with(PLAIN, PLAIN)
     commit(made, Assign("t1", 1, "a", ""), Start("t1", 1, 10 * GB))
     commit(made, Fail("t1", 1, FailureKind.ORIGIN, 1, "Gone.", 0.5), SetFileInfo("t0", 10 * GB))
     [assign] = settle(made, [view(ANN, disk_free=2 * GB)], at=10_000)
@@ -448,7 +448,7 @@ def test_oversized_task_does_not_block_one_with_local_data() -> None:
 
 @pytest.mark.parametrize("strategy", Strategy)
 def test_every_strategy_fills_all_slots_before_queueing(strategy: Strategy) -> None:
-    made = table(*[PLAIN] * 6)
+    made = state_with(*[PLAIN] * 6)
     commit(made, UpdateSettings(ClusterSettings(strategy=strategy)))
     settle(made, [view(ANN), view(BOB), view(CAT)])
     assert [made.load_of(node) for node in "abc"] == [2, 2, 2]
@@ -456,7 +456,7 @@ def test_every_strategy_fills_all_slots_before_queueing(strategy: Strategy) -> N
 
 def test_many_due_tasks_are_all_admitted_gradually() -> None:
     wide = msgspec.structs.replace(ANN, slots=3_000)
-    made = table(*[TaskSpec(urls=PLAIN.urls, not_before=10)] * 2_500)
+    made = state_with(*[TaskSpec(urls=PLAIN.urls, not_before=10)] * 2_500)
     assert settle(made, [view(wide)], at=9) == []
     assert len(decide(made, [view(wide)], 10, node_timeout=20)) == MAX_COMMANDS
     assert made.queue.next_due() == 10, "the next round admits the rest"
@@ -467,7 +467,7 @@ def test_many_due_tasks_are_all_admitted_gradually() -> None:
 
 def test_urgent_task_starts_before_idle_ones_of_lower_priority() -> None:
     low = TaskSpec(urls=PLAIN.urls, priority=Priority.LOW)
-    made = table(*[low] * 6)
+    made = state_with(*[low] * 6)
     crew = [view(ANN)]
     settle(made, crew)
     idle = made.idle_count(ANN.id)

@@ -102,11 +102,11 @@ async def test_tasks_are_spread_and_wait_for_free_slots(site: FakeSite) -> None:
     site.report_from("a", "b")
     ids = [f"{n:016x}" for n in range(100)]
     await site.commit(*(Submit(i, SPEC) for i in ids))
-    table = site.nodes["a"].replica.table
-    await until(lambda: table.load_of("a" * 8) == table.load_of("b" * 8) == 4)
+    state = site.nodes["a"].replica.state
+    await until(lambda: state.load_of("a" * 8) == state.load_of("b" * 8) == 4)
     await ticks(site.nodes["a"])
-    assert table.load_of("c" * 8) == 0, "a node that never reported gets no tasks"
-    assert [i for i in ids if table.tasks[i].node] == ids[:8], "first come, first served"
+    assert state.load_of("c" * 8) == 0, "a node that never reported gets no tasks"
+    assert [i for i in ids if state.tasks[i].node] == ids[:8], "first come, first served"
 
 
 async def test_tasks_of_silent_node_are_released_after_timeout(site: FakeSite) -> None:

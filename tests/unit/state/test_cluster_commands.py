@@ -35,17 +35,17 @@ class Crew:
     """A state with two members, registered at 100 ms."""
 
     def __init__(self, *commands: Command) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.count = 0
         self.commit(Register(ANN), Register(BOB), *commands)
 
     def commit(self, *commands: Command, at: int = 100) -> ApplyResult:
         self.count += 1
-        return apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        return apply(self.state, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
 
     @property
     def ann(self) -> Member:
-        return self.table.members["a"]
+        return self.state.members["a"]
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_command_changes_only_its_member_and_is_idempotent(command: Command, fie
     assert (applied.outcomes, applied.members_changed, applied.changes) == ((None,), True, ())
     assert getattr(crew.ann, field) == value
     assert crew.ann == msgspec.structs.replace(before, **{field: value})
-    assert crew.table.members["b"] == msgspec.structs.replace(BOB, joined_at=100)
+    assert crew.state.members["b"] == msgspec.structs.replace(BOB, joined_at=100)
     again = crew.commit(command)
     assert (again.outcomes, again.members_changed) == ((None,), False)
 
@@ -112,16 +112,16 @@ def test_drain_can_be_ended() -> None:
 
 def test_slots_come_from_node_settings_unless_overridden() -> None:
     crew = Crew()
-    assert crew.table.settings.slots_of(crew.ann) == 5
+    assert crew.state.settings.slots_of(crew.ann) == 5
     crew.commit(SetNodeLimits("a", NodeLimits(slots=0)))
-    assert (crew.table.settings.slots_of(crew.ann), crew.ann.slots) == (0, 5)
+    assert (crew.state.settings.slots_of(crew.ann), crew.ann.slots) == (0, 5)
     crew.commit(SetNodeLimits("a", NodeLimits(download_limit=7)))
-    assert crew.table.settings.slots_of(crew.ann) == 5
+    assert crew.state.settings.slots_of(crew.ann) == 5
     crew.commit(UpdateSettings(ClusterSettings(slots=9)))
-    assert crew.table.settings.slots_of(crew.ann) == 9, "the cluster setting applies without an override"
+    assert crew.state.settings.slots_of(crew.ann) == 9, "the cluster setting applies without an override"
     crew.commit(SetNodeLimits("a", NodeLimits(slots=3)))
-    assert crew.table.settings.slots_of(crew.ann) == 3
-    assert crew.table.settings.slots_of(msgspec.structs.replace(BOB, witness=True, slots=0)) == 0
+    assert crew.state.settings.slots_of(crew.ann) == 3
+    assert crew.state.settings.slots_of(msgspec.structs.replace(BOB, witness=True, slots=0)) == 0
 
 
 def test_assignment_to_a_drained_node_is_accepted() -> None:
@@ -133,20 +133,20 @@ def test_assignment_to_a_drained_node_is_accepted() -> None:
 def test_imported_member_keeps_its_limits() -> None:
     carol = msgspec.structs.replace(ANN, id="c", name="carol", limits=TUNING, drain_until=5, lost_since=3)
     crew = Crew(ImportMember(carol))
-    assert crew.table.members["c"] == msgspec.structs.replace(carol, joined_at=100)
+    assert crew.state.members["c"] == msgspec.structs.replace(carol, joined_at=100)
     assert not crew.commit(ImportMember(msgspec.structs.replace(carol, limits=NodeLimits()))).members_changed
 
 
 def test_settings_are_replaced_as_a_whole() -> None:
     crew = Crew()
-    assert crew.table.settings == ClusterSettings()
+    assert crew.state.settings == ClusterSettings()
     first = ClusterSettings(strategy=Strategy.TAGS, origin_connections=4, origin_limits={"one": 2}, min_free=7)
     applied = crew.commit(UpdateSettings(first))
     assert (applied.outcomes, applied.changes, applied.members_changed) == ((None,), (), False)
     assert applied.settings_changed and not crew.commit(UpdateSettings(first)).settings_changed
-    assert crew.table.settings == first
+    assert crew.state.settings == first
     crew.commit(UpdateSettings(ClusterSettings(origin_connections=9)))
-    assert crew.table.settings == ClusterSettings(origin_connections=9)
+    assert crew.state.settings == ClusterSettings(origin_connections=9)
 
 
 def test_origin_limit_precedence_is_port_then_host_then_default() -> None:

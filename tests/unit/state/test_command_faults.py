@@ -99,11 +99,11 @@ class Saboteur:
             raise Fault
         return self.line
 
-    def apply(self, table: ClusterState, proposal: Proposal) -> ApplyResult:
+    def apply(self, state: ClusterState, proposal: Proposal) -> ApplyResult:
         before = sys.gettrace()
         sys.settrace(self.call)
         try:
-            return apply(table, proposal)
+            return apply(state, proposal)
         finally:
             sys.settrace(before)
 
@@ -116,9 +116,9 @@ def proposal(number: int, command: Command) -> Proposal:
     return Proposal(id=f"p{number}", at=100 * number, node="a", commands=(command,))
 
 
-def replicated(table: ClusterState) -> object:
+def replicated(state: ClusterState) -> object:
     """Return the state without the stored outcomes."""
-    return msgspec.to_builtins(list(snapshot.parts(msgspec.structs.replace(snapshot.take(table), recent_proposals={}))))
+    return msgspec.to_builtins(list(snapshot.parts(msgspec.structs.replace(snapshot.take(state), recent_proposals={}))))
 
 
 @pytest.mark.parametrize("number", range(len(LOG)), ids=lambda number: f"{number}-{type(LOG[number]).__name__}")
@@ -128,33 +128,33 @@ def test_command_that_raises_leaves_no_trace(number: int) -> None:
         assert apply(expected, proposal(earlier, LOG[earlier])).outcomes == (None,)
     before, indexes = replicated(expected), derived(expected)
     for line in range(1, 1000):
-        table = snapshot.restore(snapshot.parts(snapshot.take(expected)))
-        applied = Saboteur(line).apply(table, proposal(number, LOG[number]))
+        state = snapshot.restore(snapshot.parts(snapshot.take(expected)))
+        applied = Saboteur(line).apply(state, proposal(number, LOG[number]))
         if not applied.faults:
             break
         assert applied[:5] == ((FAULT,), (), False, False, ())
-        assert replicated(table) == before
-        assert derived(table) == indexes
-        check(table)
-        assert apply(table, proposal(number, LOG[number])).outcomes == (FAULT,), "as on every other node"
+        assert replicated(state) == before
+        assert derived(state) == indexes
+        check(state)
+        assert apply(state, proposal(number, LOG[number])).outcomes == (FAULT,), "as on every other node"
     assert applied.outcomes == (None,)
     assert line > 2
 
 
 def test_other_commands_of_the_proposal_still_apply(monkeypatch: pytest.MonkeyPatch) -> None:
-    table = ClusterState()
+    state = ClusterState()
     monkeypatch.setattr(cluster_state, "requirements_of", lambda task: 1 / 0 if task.id == "t" else ())
     applied = apply(
-        table, Proposal(id="1", at=1, node="a", commands=(Submit("s", ONE), Submit("t", ONE), Submit("u", TWO)))
+        state, Proposal(id="1", at=1, node="a", commands=(Submit("s", ONE), Submit("t", ONE), Submit("u", TWO)))
     )
     assert applied.outcomes == (None, FAULT, None)
-    assert list(table.tasks) == ["s", "u"]
+    assert list(state.tasks) == ["s", "u"]
 
 
 def test_fault_in_the_history_affects_only_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
-    table = ClusterState()
+    state = ClusterState()
     monkeypatch.setattr(History, "append", lambda *_, **__: 1 / 0)
-    applied = apply(table, proposal(1, Submit("t", ONE)))
+    applied = apply(state, proposal(1, Submit("t", ONE)))
     assert (applied.outcomes, applied.events, len(applied.faults)) == ((None,), (), 1)
 
 
@@ -177,8 +177,8 @@ def test_imported_task_with_impossible_numbers_is_refused() -> None:
 
 
 def test_unencodable_time_is_not_stored() -> None:
-    table = ClusterState()
-    apply(table, Proposal(id="1", at=2**64 - 1, node="a", commands=(Submit("t", ONE),)))
-    apply(table, Proposal(id="2", at=-(2**63), node="a", commands=(Submit("u", ONE),)))
-    assert snapshot.restore(snapshot.parts(snapshot.take(table))).tasks == table.tasks
-    assert max(task.created_at for task in table.tasks.values()) < 2**53
+    state = ClusterState()
+    apply(state, Proposal(id="1", at=2**64 - 1, node="a", commands=(Submit("t", ONE),)))
+    apply(state, Proposal(id="2", at=-(2**63), node="a", commands=(Submit("u", ONE),)))
+    assert snapshot.restore(snapshot.parts(snapshot.take(state))).tasks == state.tasks
+    assert max(task.created_at for task in state.tasks.values()) < 2**53

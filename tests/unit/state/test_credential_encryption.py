@@ -38,11 +38,11 @@ def node(site: FakeSite) -> SiteNode:
 
 def written(node: SiteNode) -> bytes:
     """Return all bytes that the state would write to disk or send to another node."""
-    table = node.replica.table
-    return b"".join(encode_snapshot(take(table))) + repr(table.tasks).encode()
+    state = node.replica.state
+    return b"".join(encode_snapshot(take(state))) + repr(state.tasks).encode()
 
 
-async def test_secrets_are_encrypted_in_table(site: FakeSite, node: SiteNode) -> None:
+async def test_secrets_are_encrypted_in_state(site: FakeSite, node: SiteNode) -> None:
     proposed: list[bytes] = []
     real = node.consensus.propose
 
@@ -86,15 +86,15 @@ async def test_secret_of_another_cluster_is_refused(site: FakeSite, node: SiteNo
         CredentialStore(lambda: None).encrypt(plain)
 
 
-async def test_table_is_encrypted_for_new_cluster(node: SiteNode) -> None:
+async def test_state_is_encrypted_for_new_cluster(node: SiteNode) -> None:
     task = await node.submit(CREATE, None)
     plain = await node.submit(TaskCreate(url="http://origin/plain"), None)
     old, new = node._key() or b"", b"new key" * 4
-    there = node.credentials.reencrypt(take(node.replica.table), old, new)
-    assert there.tasks[plain.id] is node.replica.table.tasks[plain.id]
+    there = node.credentials.reencrypt(take(node.replica.state), old, new)
+    assert there.tasks[plain.id] is node.replica.state.tasks[plain.id]
     spec = CredentialStore(lambda: new).decrypt(there.tasks[task.id].spec)
     assert spec.urls == (URL,) and spec.headers == ("Cookie: s3cret-cookie",)
-    assert there == node.credentials.reencrypt(take(node.replica.table), old, new), (
+    assert there == node.credentials.reencrypt(take(node.replica.state), old, new), (
         "so that all members import the same"
     )
     assert node.credentials.reencrypt(there, old, new).tasks == there.tasks, "undecryptable values are unchanged"

@@ -52,14 +52,14 @@ class Recorder:
     """A cluster state, and the history entries that each proposal adds."""
 
     def __init__(self, *commands: Command) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.count = 0
         self(*commands)
 
     def __call__(self, *commands: Command, requested_by: str = "", at: int = 5) -> list[str]:
         self.count += 1
         applied = apply(
-            self.table, Proposal(id=f"p{self.count}", at=at, node="a", requested_by=requested_by, commands=commands)
+            self.state, Proposal(id=f"p{self.count}", at=at, node="a", requested_by=requested_by, commands=commands)
         )
         return [to_text(event_message(entry)) for entry in applied.events]
 
@@ -125,14 +125,14 @@ def test_bulk_events_are_summarized_and_rare_events_kept() -> None:
         "1,234 downloads were added, first file.iso.",
         "ann became leader in term 1.",
     ]
-    [entry] = [entry for entry in known.table.history.entries if entry.count > 1]
+    [entry] = [entry for entry in known.state.history.entries if entry.count > 1]
     assert (entry.task, entry.count, entry.kind) == ("t0000", 1234, Kind.TASK_SUBMITTED)
 
 
 def test_requester_is_recorded() -> None:
     known = Recorder(Register(ANN))
     known(Submit("t", SPEC), requested_by="192.0.2.9")
-    entry = history_entry(known.table.history.entries[-1])
+    entry = history_entry(known.state.history.entries[-1])
     assert (entry.requested_by, entry.kind, entry.task, entry.task_name) == (
         "192.0.2.9",
         "task_submitted",
@@ -146,17 +146,17 @@ def test_oldest_entries_are_dropped_and_numbering_continues(monkeypatch: pytest.
     known = Recorder(Register(ANN))
     for term in range(1, history.MAX_ENTRIES + 5):
         known(RecordLeader("a", term))
-    entries = known.table.history.entries
+    entries = known.state.history.entries
     assert (len(entries), entries[0].seq, entries[-1].seq) == (history.MAX_ENTRIES, 6, history.MAX_ENTRIES + 5)
-    back = decode_snapshot(list(encode_snapshot(take(known.table))))
+    back = decode_snapshot(list(encode_snapshot(take(known.state))))
     assert list(back.history.entries) == list(entries)
-    assert (back.history.seq, back.term) == (known.table.history.seq, known.table.term)
+    assert (back.history.seq, back.term) == (known.state.history.seq, known.state.term)
     assert back.history.entries.maxlen == history.MAX_ENTRIES
 
 
 def test_duplicate_history_part_is_corruption() -> None:
     known = Recorder(Register(ANN), Register(BOB))
-    head, *rest = parts(take(known.table))
+    head, *rest = parts(take(known.state))
     with pytest.raises(ValueError, match="duplicated"):
         restore([head, *rest, rest[-1]])
     with pytest.raises(ValueError, match="incomplete"):
@@ -176,7 +176,7 @@ def test_every_kind_has_a_message(kind: Kind, count: int) -> None:
 def test_long_text_is_truncated() -> None:
     known = Recorder(Register(ANN), Submit("t", TaskSpec(urls=("http://one/" + "x" * 500,))))
     known(Assign("t", 1, "a", "y" * 1000))
-    entry = known.table.history.entries[-1]
+    entry = known.state.history.entries[-1]
     assert (len(entry.name), len(entry.detail)) == (history.MAX_NAME_CHARS, history.MAX_DETAIL_CHARS)
 
 

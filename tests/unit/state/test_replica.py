@@ -57,9 +57,9 @@ async def test_proposer_gets_outcomes(site: FakeSite, requested_by: str) -> None
     replica = site.nodes[requested_by].replica
     outcomes = await replica.propose([Submit(A, SPEC), Cancel(B), Cancel(A)])
     assert [outcome.code if outcome else None for outcome in outcomes] == [None, "task_not_found", None]
-    assert replica.table.tasks[A].state is TaskState.CANCELED, "an acknowledged write is readable at once"
+    assert replica.state.tasks[A].state is TaskState.CANCELED, "an acknowledged write is readable at once"
     await site.settled()
-    assert all(A in node.replica.table.tasks for node in site.nodes.values())
+    assert all(A in node.replica.state.tasks for node in site.nodes.values())
 
 
 async def test_proposal_has_time_and_name_of_proposer(site: FakeSite) -> None:
@@ -105,7 +105,7 @@ async def test_retry_after_unknown_outcome_applies_once(site: FakeSite) -> None:
     node.replica.watch(seen.append)
     await node.replica.change(Submit(A, SPEC))
     assert [len(applied.changes) for applied in seen if applied] == [1, 0]
-    assert node.replica.table.next_seq == 2
+    assert node.replica.state.next_seq == 2
 
 
 async def test_propose_without_leader_retries_until_timeout(site: FakeSite) -> None:
@@ -188,7 +188,7 @@ async def test_large_proposal_is_split_in_order(site: FakeSite, at_once: int) ->
     assert max(map(len, entries)) <= MAX_PROPOSAL_BYTES
     assert outcomes[:-1] == [None] * 201
     assert isinstance(outcomes[-1], Refusal)
-    assert list(node.replica.table.order.values()) == ids
+    assert list(node.replica.state.order.values()) == ids
 
 
 async def test_number_of_commands_per_entry_is_limited(site: FakeSite) -> None:
@@ -207,7 +207,7 @@ async def test_too_large_command_is_refused_completely(site: FakeSite) -> None:
     huge = Submit(B, TaskSpec(urls=("http://origin/" + "x" * MAX_PROPOSAL_BYTES,)))
     with pytest.raises(InvalidInput):
         await node.replica.propose([Submit(A, SPEC), huge])
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
 
 
 async def test_partly_applied_proposal_has_unknown_outcome(site: FakeSite) -> None:
@@ -224,7 +224,7 @@ async def test_partly_applied_proposal_has_unknown_outcome(site: FakeSite) -> No
     spec = TaskSpec(urls=("http://origin/" + "x" * 20_000,))
     with pytest.raises(UnknownOutcome, match="Only some"):
         await node.replica.propose([Submit(A, spec), Submit(B, spec)])
-    assert list(node.replica.table.tasks) == [A]
+    assert list(node.replica.state.tasks) == [A]
 
 
 async def test_refused_part_of_concurrent_proposals_is_reported(
@@ -243,7 +243,7 @@ async def test_refused_part_of_concurrent_proposals_is_reported(
     spec = TaskSpec(urls=("http://origin/" + "x" * 20_000,))
     with pytest.raises(UnknownOutcome, match="Only some"):
         await node.replica.propose_many([Submit(A, spec), Submit(B, spec)], at_once=3)
-    assert list(node.replica.table.tasks) == [A]
+    assert list(node.replica.state.tasks) == [A]
 
 
 async def test_unconfirmed_proposals_are_not_called_partly_applied(
@@ -262,7 +262,7 @@ async def test_refused_concurrent_proposals_change_nothing(site: FakeSite) -> No
     spec = TaskSpec(urls=("http://origin/" + "x" * 20_000,))
     with pytest.raises(Overloaded):
         await node.replica.propose_many([Submit(A, spec), Submit(B, spec)], at_once=3)
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
 
 
 async def test_unreadable_entry_is_skipped(site: FakeSite) -> None:
@@ -274,44 +274,44 @@ async def test_unreadable_entry_is_skipped(site: FakeSite) -> None:
     node.replica.apply(99, b"")  # raises nothing
 
 
-async def test_snapshot_replaces_table_after_loading(site: FakeSite) -> None:
+async def test_snapshot_replaces_state_after_loading(site: FakeSite) -> None:
     [node] = await site.up("a")
     await node.replica.change(Submit(A, SPEC))
     encode = node.replica.snapshot()
     await node.replica.change(Submit(B, SPEC))
     copy = Replica("b" * 8, site.clock)
-    before = copy.table
+    before = copy.state
     seen: list[ApplyResult | None] = []
     copy.watch(seen.append)
     put = await asyncio.to_thread(lambda: copy.load(iter(list(encode()))))
-    assert copy.table is before and seen == [], "invisible until it is fully loaded"
+    assert copy.state is before and seen == [], "invisible until it is fully loaded"
     put()
     assert seen == [None]
-    assert list(copy.table.tasks) == [A], "frozen when it was taken, not when it is encoded"
-    assert copy.table.members == node.replica.table.members
-    assert copy.table.next_seq == 2
+    assert list(copy.state.tasks) == [A], "frozen when it was taken, not when it is encoded"
+    assert copy.state.members == node.replica.state.members
+    assert copy.state.next_seq == 2
     assert list(encode()) == list(encode())
 
 
-async def test_replaced_table_is_cleared(site: FakeSite) -> None:
+async def test_replaced_state_is_cleared(site: FakeSite) -> None:
     [node] = await site.up("a")
     await node.replica.change(Submit(A, SPEC))
-    old = node.replica.table
+    old = node.replica.state
     node.replica.load(iter(list(node.replica.snapshot()())))()
-    assert node.replica.table is not old
-    assert list(node.replica.table.tasks) == [A]
+    assert node.replica.state is not old
+    assert list(node.replica.state.tasks) == [A]
     await until(lambda: not old.tasks)
 
 
 async def test_incomplete_snapshot_changes_nothing(site: FakeSite) -> None:
     [node] = await site.up("a")
     await node.replica.change(Submit(A, SPEC))
-    table = node.replica.table
+    state = node.replica.state
     whole = list(node.replica.snapshot()())
     for damaged in ([], whole[1:], whole[:-1], [*whole, whole[-1][:-1]]):
         with pytest.raises((ValueError, AriaClusterError)):
             node.replica.load(iter(damaged))
-    assert node.replica.table is table
+    assert node.replica.state is state
 
 
 async def test_proposal_inside_snapshot_is_answered(site: FakeSite) -> None:
@@ -351,14 +351,14 @@ async def test_sync_returns_after_all_commits(site: FakeSite) -> None:
     writer, reader = await site.up("ab")
     site.consensus.stuck.add(reader.me.id)
     await writer.replica.change(Submit(A, SPEC))
-    assert A not in reader.replica.table.tasks
+    assert A not in reader.replica.state.tasks
     looking = asyncio.create_task(reader.replica.sync())
     await turns()
     assert not looking.done()
     site.consensus.stuck.clear()
     site.consensus._settle()
     await asyncio.wait_for(looking, 5)
-    assert A in reader.replica.table.tasks
+    assert A in reader.replica.state.tasks
 
 
 async def test_failed_sync_has_reason(site: FakeSite) -> None:
@@ -388,7 +388,7 @@ async def test_failed_sync_for_write_has_reason(site: FakeSite, monkeypatch: pyt
     site.consensus.stuck.clear()
     site.consensus.heal(a.me.id)
     await asyncio.wait_for(looking, 5)
-    assert A in a.replica.table.tasks
+    assert A in a.replica.state.tasks
     for other in (b, c):
         site.consensus.cut(other.me.id)
     with pytest.raises(NoQuorum, match=r"b and c .*Nothing was changed"):
@@ -528,7 +528,7 @@ async def test_unsupported_command_is_not_proposed(site: FakeSite, monkeypatch: 
     monkeypatch.setattr(log_codec, "COMMAND_VERSION", NEWER)
     await node.replica.change(Cancel(A))
     assert node.row(A)() == "canceled"
-    assert node.replica.table.command_version == NEWER
+    assert node.replica.state.command_version == NEWER
 
 
 def newer() -> bytes:
@@ -541,7 +541,7 @@ async def test_entry_of_newer_version_stops_node(site: FakeSite) -> None:
     [node] = await site.up("a")
     with pytest.raises(UnsupportedCommand, match=f"command version {COMMAND_VERSION}"):
         node.replica.apply(99, newer())
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
 
 
 async def test_leader_accepts_supported_commands(site: FakeSite) -> None:
@@ -558,20 +558,20 @@ async def test_leader_accepts_supported_commands(site: FakeSite) -> None:
 # -- cluster merge ----------------------------------------------------------------------------------------------
 
 
-async def test_table_is_cleared_at_once(site: FakeSite) -> None:
+async def test_state_is_cleared_at_once(site: FakeSite) -> None:
     [node] = await site.up("a")
     await node.replica.change(Submit(A, SPEC))
-    old = node.replica.table
+    old = node.replica.state
     seen: list[ApplyResult | None] = []
     node.replica.watch(seen.append)
     node.replica.clear()
-    table = node.replica.table
-    assert (table.tasks, table.members, table.recent_proposals, table.next_seq) == ({}, {}, {}, 1)
+    state = node.replica.state
+    assert (state.tasks, state.members, state.recent_proposals, state.next_seq) == ({}, {}, {}, 1)
     assert seen == [None], "watchers are notified"
     await until(lambda: not old.tasks)
 
 
-async def test_merged_table_refuses_commands(site: FakeSite) -> None:
+async def test_merged_state_refuses_commands(site: FakeSite) -> None:
     [node] = await site.up("a")
     await node.replica.change(MergeInto(Membership(cluster_id="d", cluster_name="default", key="ab", peers={})))
     with pytest.raises(AriaClusterError, match="merging into another") as caught:
@@ -600,4 +600,4 @@ async def test_failing_command_is_refused(site: FakeSite, monkeypatch: pytest.Mo
     monkeypatch.setitem(state_machine.HANDLERS, Submit, lambda *_: 1 / 0)
     with pytest.raises(AriaClusterError, match="Nothing was changed"):
         await node.replica.change(Submit(A, SPEC))
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}

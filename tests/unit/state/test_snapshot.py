@@ -51,38 +51,38 @@ SPEC = TaskSpec(urls=("http://one/f",), options={"split": "4"}, headers=("A: b",
 
 
 def sample(*, more: int = 0) -> ClusterState:
-    table = ClusterState()
+    state = ClusterState()
     ann = Member(id="a", name="ann", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002", tags={"gpu": "yes"})
     result = Result(total_bytes=7, file_count=1, files=(FileEntry("d/f", 7),))
-    apply(table, Proposal(id="1", at=5, node="a", commands=(Register(ann), Submit("t", SPEC), Submit("u", SPEC))))
-    apply(table, Proposal(id="2", at=6, node="a", commands=(Assign("t", 1, "a", "why"), Complete("t", 1, result))))
-    apply(table, Proposal(id="3", at=7, node="a", commands=(Resume("t"),)))
+    apply(state, Proposal(id="1", at=5, node="a", commands=(Register(ann), Submit("t", SPEC), Submit("u", SPEC))))
+    apply(state, Proposal(id="2", at=6, node="a", commands=(Assign("t", 1, "a", "why"), Complete("t", 1, result))))
+    apply(state, Proposal(id="3", at=7, node="a", commands=(Resume("t"),)))
     for number in range(more):
         fleeting = (Submit(f"{number}", SPEC), Submit(f"gone {number}", SPEC), Remove(f"gone {number}"))
-        apply(table, Proposal(id=f"more {number}", at=8, node="a", commands=fleeting))
-    return table
+        apply(state, Proposal(id=f"more {number}", at=8, node="a", commands=fleeting))
+    return state
 
 
-def chunks(table: ClusterState) -> list[bytes]:
-    return list(encode_snapshot(take(table)))
+def chunks(state: ClusterState) -> list[bytes]:
+    return list(encode_snapshot(take(state)))
 
 
 @pytest.mark.parametrize("more", [0, ITEMS_PER_PART - 2, ITEMS_PER_PART - 1, 3 * ITEMS_PER_PART])
 def test_snapshot_round_trip(more: int) -> None:
-    table = sample(more=more)
-    written = chunks(table)
+    state = sample(more=more)
+    written = chunks(state)
     back = decode_snapshot(iter(written))
-    assert (back.tasks, back.members, back.next_seq) == (table.tasks, table.members, table.next_seq)
-    assert list(back.recent_proposals.items()) == list(table.recent_proposals.items())
-    assert list(back.removed_ids) == list(table.removed_ids)
-    assert list(back.tasks) == list(table.tasks), "in the order of submission, as it must be for the next snapshot"
+    assert (back.tasks, back.members, back.next_seq) == (state.tasks, state.members, state.next_seq)
+    assert list(back.recent_proposals.items()) == list(state.recent_proposals.items())
+    assert list(back.removed_ids) == list(state.removed_ids)
+    assert list(back.tasks) == list(state.tasks), "in the order of submission, as it must be for the next snapshot"
     assert back.tasks["t"].state is TaskState.COMPLETED
     check(back)
     assert chunks(back) == written
 
 
 def test_merge_history_is_restored() -> None:
-    table = sample()
+    state = sample()
     into = Membership(
         cluster_id="d",
         cluster_name="default",
@@ -93,7 +93,7 @@ def test_merge_history_is_restored() -> None:
         recovered_from="e",
     )
     apply(
-        table,
+        state,
         Proposal(
             id="8",
             at=8,
@@ -102,7 +102,7 @@ def test_merge_history_is_restored() -> None:
             version=3,
         ),
     )
-    back = decode_snapshot(chunks(table))
+    back = decode_snapshot(chunks(state))
     assert list(back.merged_clusters.items()) == [("y", True), ("x", False)]
     assert (back.successor, back.command_version) == (into, 3)
     [refused] = apply(back, Proposal(id="9", at=9, node="a", commands=(Remove("t"),))).outcomes
@@ -112,7 +112,7 @@ def test_merge_history_is_restored() -> None:
 
 
 def test_scheduler_state_is_restored() -> None:
-    table = sample()
+    state = sample()
     policy = ClusterSettings(strategy=Strategy.RANDOM, origin_connections=4, origin_limits={"one": 2}, min_free=7)
     limits = NodeLimits(slots=3, download_limit=1000, upload_limit=10)
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
@@ -125,11 +125,11 @@ def test_scheduler_state_is_restored() -> None:
     )
     given = (Assign("u", 1, "a", "why", 3), Start("u", 1), throttled, Assign("u", 2, "a", "why", 2), Start("u", 2))
     lost = (Release("u", 2, "Lost.", 40, crashed=True), Assign("u", 3, "a", "why", 2), Submit("w", SPEC))
-    applied = apply(table, Proposal(id="8", at=1_000, node="a", commands=(*cluster_merge, *given, *lost)))
+    applied = apply(state, Proposal(id="8", at=1_000, node="a", commands=(*cluster_merge, *given, *lost)))
     assert set(applied.outcomes) == {None}
-    back = decode_snapshot(chunks(table))
+    back = decode_snapshot(chunks(state))
     assert (back.settings, back.latest_submit_at) == (policy, 1_000)
-    assert back.holds == table.holds == {"one:80": Hold(61_000, 1)}
+    assert back.holds == state.holds == {"one:80": Hold(61_000, 1)}
     assert (back.members["a"].drain_until, back.members["a"].limits) == (99, limits)
     row = back.tasks["u"]
     assert (row.size, row.validator, row.data_node, row.connections, row.queue_position) == (
@@ -141,17 +141,17 @@ def test_scheduler_state_is_restored() -> None:
     )
     assert [failure.ran for failure in row.failures] == [-1, 0]
     assert back.tasks["v"].not_before == 1_050
-    assert back.tasks == table.tasks
-    assert derived(back) == derived(table)
+    assert back.tasks == state.tasks
+    assert derived(back) == derived(state)
     check(back)
     assert (back.expected_bytes("a"), back.connections_to("one:80"), back.idle_count("a")) == (10**9, 2, 1)
-    assert (table.last_assignment_of("a"), back.last_assignment_of("a")) == (4, 0), "each node counts by itself"
+    assert (state.last_assignment_of("a"), back.last_assignment_of("a")) == (4, 0), "each node counts by itself"
 
 
 def test_restored_states_are_independent() -> None:
-    table = sample()
+    state = sample()
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
-    written = list(parts(take(table)))
+    written = list(parts(take(state)))
     one, other = restore(written), restore(written)
     apply(one, Proposal(id="8", at=8, node="a", commands=(Assign("u", 1, "a", "why"), throttled)))
     assert one.holds
@@ -178,14 +178,14 @@ def test_part_size_is_limited() -> None:
 
 
 def test_snapshot_is_unaffected_by_later_changes() -> None:
-    table = sample()
-    taken = take(table)
+    state = sample()
+    taken = take(state)
     before = list(encode_snapshot(taken))
     throttled = Fail("u", 1, FailureKind.THROTTLED, 29, "Busy.", 0.5, 60_000)
-    apply(table, Proposal(id="9", at=9, node="a", commands=(Assign("u", 1, "a", ""), throttled, Remove("t"))))
-    assert table.holds
+    apply(state, Proposal(id="9", at=9, node="a", commands=(Assign("u", 1, "a", ""), throttled, Remove("t"))))
+    assert state.holds
     assert list(encode_snapshot(taken)) == before
-    assert chunks(table) != before
+    assert chunks(state) != before
 
 
 def schema(value: object) -> bytes:
@@ -243,13 +243,13 @@ def test_damaged_chunk_is_named(damage: object) -> None:
 
 
 def test_unreadable_task_is_restored_as_failed() -> None:
-    table = sample()
-    whole = chunks(table)
+    state = sample()
+    whole = chunks(state)
     back = decode_snapshot([whole[0], whole[1].replace(b"completed", b"flying up"), *whole[2:]])
     row = back.tasks["t"]
     assert (row.state, row.seq, row.attempt, row.created_at) == (TaskState.FAILED, 1, 1, 5)
     assert row.reason == "task.unreadable"
-    assert back.tasks["u"] == table.tasks["u"]
+    assert back.tasks["u"] == state.tasks["u"]
     assert task_resource(row, None, {}, row.reason).reason_code == row.reason
     check(back)
     assert decode_snapshot(chunks(back)).tasks == back.tasks
@@ -268,16 +268,16 @@ def test_unindexable_task_is_restored_as_failed(monkeypatch: pytest.MonkeyPatch)
 
 def test_unreadable_snapshot_is_not_saved(monkeypatch: pytest.MonkeyPatch) -> None:
     """The log is compacted after a snapshot, so the data would be lost."""
-    table = sample()
-    table.tasks["t"] = msgspec.structs.replace(table.tasks["t"], reason=7)
+    state = sample()
+    state.tasks["t"] = msgspec.structs.replace(state.tasks["t"], reason=7)
     with pytest.raises(ValueError, match="Expected `str`"):
-        chunks(table)
+        chunks(state)
 
 
 def test_large_tasks_give_chunks_with_fewer_tasks() -> None:
-    table = sample(more=ITEMS_PER_PART - 2)
-    for task_id, row in table.tasks.items():
-        table.tasks[task_id] = msgspec.structs.replace(row, reason="x" * 100_000)
-    written = chunks(table)
+    state = sample(more=ITEMS_PER_PART - 2)
+    for task_id, row in state.tasks.items():
+        state.tasks[task_id] = msgspec.structs.replace(row, reason="x" * 100_000)
+    written = chunks(state)
     assert max(map(len, written)) <= LARGE_CHUNK
-    assert decode_snapshot(written).tasks == table.tasks
+    assert decode_snapshot(written).tasks == state.tasks

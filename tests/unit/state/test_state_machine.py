@@ -78,16 +78,16 @@ class Played:
     """A cluster state that numbers its proposals."""
 
     def __init__(self, *commands: Command) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.count = 0
         self.commit(Register(ANN), Submit("t", SPEC), *commands)
 
     def commit(self, *commands: Command, at: int = 100) -> ApplyResult:
         self.count += 1
-        return apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        return apply(self.state, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
 
-    def state(self) -> TaskState:
-        return self.table.tasks["t"].state
+    def task_state(self) -> TaskState:
+        return self.state.tasks["t"].state
 
 
 FAIL = Fail("t", 1, FailureKind.ORIGIN, 2, "Timeout.", 0.5)
@@ -139,19 +139,19 @@ def test_every_command_in_every_state(
 ) -> None:
     """A `target` of None means that the state doesn't change."""
     played = Played(Register(BOB), *WAYS[state])
-    assert played.state() is state
+    assert played.task_state() is state
     if state is P and isinstance(command, Assign | Move):
         command = msgspec.structs.replace(command, attempt=1)  # there, the next attempt is the first
-    before = played.table.tasks["t"]
+    before = played.state.tasks["t"]
     [outcome] = played.commit(command).outcomes
     if state in legal:
         assert outcome is None
-        assert played.state() is (target or state)
+        assert played.task_state() is (target or state)
     else:
         assert isinstance(outcome, Refusal)
         assert outcome.code == (STALE if isinstance(command, Release) and state is not D else code)
         assert str(state) in outcome.detail
-        assert played.table.tasks["t"] is before
+        assert played.state.tasks["t"] is before
 
 
 @pytest.mark.parametrize(
@@ -225,7 +225,7 @@ def test_commands_of_a_proposal_apply_in_order_and_independently() -> None:
 def test_failed_attempt_is_recorded_and_retried_later() -> None:
     played = Played(GIVEN)
     played.commit(FAIL, at=5_000)
-    row = played.table.tasks["t"]
+    row = played.state.tasks["t"]
     assert (row.state, row.node, row.attempt, row.failed_attempts) == (P, "a", 1, 1)
     assert row.not_before == 7_000
     assert [(f.attempt, f.node, f.at, f.code, f.message) for f in row.failures] == [(1, "a", 5_000, 2, "Timeout.")]
@@ -234,9 +234,9 @@ def test_failed_attempt_is_recorded_and_retried_later() -> None:
 
 def test_retry_forgets_the_failures_but_not_the_attempt() -> None:
     played = Played(*WAYS[TaskState.FAILED])
-    assert played.table.tasks["t"].failed_attempts == 1
+    assert played.state.tasks["t"].failed_attempts == 1
     played.commit(Retry("t"))
-    row = played.table.tasks["t"]
+    row = played.state.tasks["t"]
     assert (row.state, row.attempt, row.node, row.failed_attempts, row.failures, row.reason) == (P, 1, "a", 0, (), "")
 
 
@@ -245,12 +245,12 @@ def test_only_the_newest_failures_are_kept_but_all_tries_are_counted() -> None:
     for attempt in range(1, 30):
         fail = Fail("many", attempt, FailureKind.ORIGIN, 2, f"No {attempt}.", 0.5)
         assert set(played.commit(Assign("many", attempt, "a", ""), fail).outcomes) == {None}
-        assert played.table.tasks["many"].state is P
-    row = played.table.tasks["many"]
+        assert played.state.tasks["many"].state is P
+    row = played.state.tasks["many"]
     assert len(row.failures) == MAX_FAILURES
     assert [failure.attempt for failure in row.failures] == list(range(14, 30))
     played.commit(Assign("many", 30, "a", ""), Fail("many", 30, FailureKind.ORIGIN, 2, "No 30.", 0.5))
-    row = played.table.tasks["many"]
+    row = played.state.tasks["many"]
     assert to_text(row.reason) == "Failed 30 times. Last error: No 30."
     assert row.state is TaskState.FAILED
 
@@ -261,20 +261,20 @@ def test_removed_id_cannot_be_reused() -> None:
     [outcome] = played.commit(Submit("t", SPEC)).outcomes
     assert isinstance(outcome, Refusal)
     assert outcome.code == "task_removed"
-    again = restore(parts(take(played.table)))
+    again = restore(parts(take(played.state)))
     assert apply(again, Proposal(id="later", at=1, node="a", commands=(Submit("t", SPEC),))).outcomes == (outcome,)
 
 
 def test_deletion_of_files_is_remembered_until_it_is_done() -> None:
     played = Played(GIVEN, Complete("t", 1, RESULT), Remove("t", data=True), Submit("u", SPEC), Remove("u", data=True))
-    again = restore(parts(take(played.table)))
+    again = restore(parts(take(played.state)))
     merged = ClusterState()
-    apply(merged, Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.table, "c1"))))
-    for table in (played.table, again, merged):
-        assert list(table.deletions_on("a")) == ["t"]
+    apply(merged, Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.state, "c1"))))
+    for state in (played.state, again, merged):
+        assert list(state.deletions_on("a")) == ["t"]
         for number in (1, 2):
             apply(
-                table,
+                state,
                 Proposal(
                     id=f"done {number}",
                     at=2,
@@ -282,13 +282,13 @@ def test_deletion_of_files_is_remembered_until_it_is_done() -> None:
                     commands=(FilesDeleted("t"),),
                 ),
             )
-            assert not list(table.deletions_on("a"))
-        assert list(table.removed_ids) == ["t", "u"]
+            assert not list(state.deletions_on("a"))
+        assert list(state.removed_ids) == ["t", "u"]
 
 
 def test_removed_ids_expire_eventually() -> None:
     played = Played(Remove("t"))
-    played.table.removed_ids.update(dict.fromkeys(map(str, range(MAX_REMOVED_IDS + DROP_BATCH - 2)), ""))
+    played.state.removed_ids.update(dict.fromkeys(map(str, range(MAX_REMOVED_IDS + DROP_BATCH - 2)), ""))
     played.commit(Submit("u", SPEC), Remove("u"))
     assert played.commit(Submit("t", SPEC)).outcomes == (None,)
 
@@ -296,17 +296,17 @@ def test_removed_ids_expire_eventually() -> None:
 def test_register_is_idempotent_and_keeps_the_join_time() -> None:
     played = Played()
     assert not played.commit(Register(ANN), at=900).members_changed
-    assert played.table.members["a"].joined_at == 100
+    assert played.state.members["a"].joined_at == 100
     moved = Member(id="a", name="ann", address="192.0.2.9", port=8000, raft_address="192.0.2.9:8002", joined_at=5)
     assert played.commit(Register(moved), at=900).members_changed
-    assert (played.table.members["a"].address, played.table.members["a"].joined_at) == ("192.0.2.9", 100)
+    assert (played.state.members["a"].address, played.state.members["a"].joined_at) == ("192.0.2.9", 100)
 
 
 def test_removed_member_gets_no_tasks() -> None:
     played = Played(Register(BOB), Assign("t", 1, "b", ""))
     applied = played.commit(Unregister("b"))
     assert (applied.outcomes, applied.members_changed, applied.changes) == ((None,), True, ())
-    assert played.table.busy_nodes() == ["b"], "the scheduler releases its tasks, as for a lost node"
+    assert played.state.busy_nodes() == ["b"], "the scheduler releases its tasks, as for a lost node"
     assert played.commit(Release("t", 1, "Gone.")).outcomes == (None,)
     for command, code in ((Assign("t", 2, "b", ""), "not_found"), (Unregister("b"), "not_found")):
         [outcome] = played.commit(command).outcomes
@@ -321,26 +321,26 @@ def test_last_member_stays() -> None:
     assert isinstance(outcome, Refusal)
     assert outcome.code == "conflict"
     assert "ann" in outcome.detail
-    assert list(played.table.members) == ["a"]
+    assert list(played.state.members) == ["a"]
 
 
 def test_proposal_id_is_forgotten_only_after_many_others() -> None:
-    table = ClusterState()
+    state = ClusterState()
     submit = Proposal(id="first", at=1, node="a", commands=(Submit("t", SPEC), Pause("t"), Resume("t")))
-    apply(table, submit)
+    apply(state, submit)
     for number in range(MAX_REMEMBERED_PROPOSALS + DROP_BATCH - 2):
-        apply(table, Proposal(id=str(number), at=1, node="a", commands=()))
-    assert apply(table, submit).changes == ()
-    apply(table, Proposal(id="one more", at=1, node="a", commands=()))
-    assert len(table.recent_proposals) == MAX_REMEMBERED_PROPOSALS
-    assert len(apply(table, submit).changes) == 2, "it is applied again: paused, resumed"
+        apply(state, Proposal(id=str(number), at=1, node="a", commands=()))
+    assert apply(state, submit).changes == ()
+    apply(state, Proposal(id="one more", at=1, node="a", commands=()))
+    assert len(state.recent_proposals) == MAX_REMEMBERED_PROPOSALS
+    assert len(apply(state, submit).changes) == 2, "it is applied again: paused, resumed"
 
 
 def test_empty_node_id_is_indexed() -> None:
     """Such an id is never generated, but its tasks must still be found."""
     nameless = Member(id="", name="", address="192.0.2.1", port=8000, raft_address="192.0.2.1:8002")
     played = Played(Register(nameless), Assign("t", 1, "", ""))
-    assert played.table.busy_nodes() == [""]
+    assert played.state.busy_nodes() == [""]
     assert played.commit(Release("t", 1, "Gone.")).outcomes == (None,)
 
 
@@ -348,13 +348,13 @@ def test_queued_tasks_of_a_node_are_listed_newest_first() -> None:
     """Balancing takes from the front, because the newest task would wait longest."""
     played = Played(*(Submit(name, SPEC) for name in "xyz"), Register(BOB))
     played.commit(*(Assign(name, 1, "a", "") for name in "zyx"), GIVEN, Start("y", 1))
-    assert [task.id for task in played.table.idle_at("a")] == ["z", "x", "t"]
-    assert (played.table.idle_count("a"), played.table.load_of("a")) == (3, 4)
+    assert [task.id for task in played.state.idle_at("a")] == ["z", "x", "t"]
+    assert (played.state.idle_count("a"), played.state.load_of("a")) == (3, 4)
     played.commit(*(Start(name, 1) for name in "tx"), Move("z", 2, "b", ""))
-    assert [task.id for task in played.table.idle_at("b")] == ["z"]
+    assert [task.id for task in played.state.idle_at("b")] == ["z"]
     for node in ("a", "nobody"):
-        assert (list(played.table.idle_at(node)), played.table.idle_count(node)) == ([], 0)
-    assert played.table._idle.keys() == {"b"}, "nothing is kept of a node that has none"
+        assert (list(played.state.idle_at(node)), played.state.idle_count(node)) == ([], 0)
+    assert played.state._idle.keys() == {"b"}, "nothing is kept of a node that has none"
 
 
 # -- cluster merge
@@ -369,7 +369,7 @@ EVERY = [
     Register(ANN), Unregister("a"), ImportMember(BOB), MarkLost("a", 5), ReleaseVote("a"), Drain("a", 5),
     Undrain("a"),
     RecordLeader("a", 7), SetNodeLimits("a", NodeLimits(slots=1)), UpdateSettings(ClusterSettings(min_free=5)),
-    ImportTask(Played().table.tasks["t"]), ImportRemovals(("t",)),
+    ImportTask(Played().state.tasks["t"]), ImportRemovals(("t",)),
     ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
@@ -385,23 +385,23 @@ def test_command_list_is_complete() -> None:
 def test_state_with_a_successor_is_closed(command: Command) -> None:
     played = Played(GIVEN)
     assert played.commit(MergeInto(INTO)).outcomes == (None,)
-    assert played.table.successor == INTO
-    rows, members, order = played.table.tasks.copy(), played.table.members.copy(), played.table.next_seq
+    assert played.state.successor == INTO
+    rows, members, order = played.state.tasks.copy(), played.state.members.copy(), played.state.next_seq
     applied = played.commit(command)
     [outcome] = applied.outcomes
     assert isinstance(outcome, Refusal)
     assert outcome.code == "moved"
     assert (applied.changes, applied.members_changed) == ((), False)
-    assert (played.table.tasks, played.table.members, played.table.next_seq) == (rows, members, order)
-    assert (played.table.removed_ids, played.table.merged_clusters, played.table.successor) == ({}, {}, INTO)
-    assert (played.table.settings, played.table.holds) == (ClusterSettings(), {})
+    assert (played.state.tasks, played.state.members, played.state.next_seq) == (rows, members, order)
+    assert (played.state.removed_ids, played.state.merged_clusters, played.state.successor) == ({}, {}, INTO)
+    assert (played.state.settings, played.state.holds) == (ClusterSettings(), {})
 
 
 def test_commands_before_the_closing_one_still_apply() -> None:
     played = Played()
     outcomes = played.commit(Submit("u", SPEC), MergeInto(INTO), Submit("v", SPEC)).outcomes
     assert [outcome and outcome.code for outcome in outcomes] == [None, None, "moved"]
-    assert list(played.table.tasks) == ["t", "u"]
+    assert list(played.state.tasks) == ["t", "u"]
 
 
 def test_tombstoned_task_does_not_return() -> None:
@@ -409,12 +409,12 @@ def test_tombstoned_task_does_not_return() -> None:
     applied = played.commit(ImportRemovals(("t", "elsewhere")))
     assert applied.outcomes == (None,)
     assert [(change.before and change.before.id, change.after) for change in applied.changes] == [("t", None)]
-    assert played.table.busy_nodes() == []
+    assert played.state.busy_nodes() == []
     for task_id in ("t", "elsewhere"):
         row = Task(id=task_id, spec=SPEC, seq=1, created_at=1, updated_at=1)
         outcomes = played.commit(Submit(task_id, SPEC), ImportTask(row)).outcomes
         assert [outcome and outcome.code for outcome in outcomes] == ["task_removed"] * 2
-        assert task_id not in played.table.tasks
+        assert task_id not in played.state.tasks
     assert played.commit(ImportRemovals(("t", "elsewhere"))).changes == ()
 
 
@@ -422,7 +422,7 @@ def test_cluster_is_merged_only_once() -> None:
     played = Played(
         RecordMerge("one"), RecordMerge("two", complete=True), RecordMerge("one", complete=True), RecordMerge("two")
     )
-    assert list(played.table.merged_clusters.items()) == [("one", True), ("two", True)], (
+    assert list(played.state.merged_clusters.items()) == [("one", True), ("two", True)], (
         "a completed task stays completed"
     )
 
@@ -430,44 +430,44 @@ def test_cluster_is_merged_only_once() -> None:
 def test_imported_task_sorts_after_existing_ones() -> None:
     other = Played(Submit("u", SPEC), Assign("u", 1, "a", "there"))
     played = Played()
-    assert played.commit(ImportTask(other.table.tasks["u"])).outcomes == (None,)
-    assert (played.table.tasks["u"].seq, played.table.next_seq) == (2, 3)
-    assert played.table.tasks["u"].reason == "there"
-    assert [task.id for task in played.table.assigned_to("a")] == ["u"], "a running task continues"
-    assert played.commit(ImportTask(other.table.tasks["u"])).changes == (), "a repeat changes nothing"
+    assert played.commit(ImportTask(other.state.tasks["u"])).outcomes == (None,)
+    assert (played.state.tasks["u"].seq, played.state.next_seq) == (2, 3)
+    assert played.state.tasks["u"].reason == "there"
+    assert [task.id for task in played.state.assigned_to("a")] == ["u"], "a running task continues"
+    assert played.commit(ImportTask(other.state.tasks["u"])).changes == (), "a repeat changes nothing"
     assert other.commit(Complete("u", 1, RESULT)).outcomes == (None,)
-    assert played.commit(ImportTask(other.table.tasks["u"])).outcomes == (None,)
-    assert (played.table.tasks["u"].state, played.table.tasks["u"].seq) == (TaskState.COMPLETED, 2)
+    assert played.commit(ImportTask(other.state.tasks["u"])).outcomes == (None,)
+    assert (played.state.tasks["u"].state, played.state.tasks["u"].seq) == (TaskState.COMPLETED, 2)
 
 
 def test_imported_member_does_not_overwrite_an_existing_one() -> None:
     played = Played()
     moved = Member(id="a", name="ann", address="192.0.2.9", port=8000, raft_address="192.0.2.9:8002")
     assert not played.commit(ImportMember(moved)).members_changed
-    assert played.table.members["a"].address == ANN.address
+    assert played.state.members["a"].address == ANN.address
     assert played.commit(ImportMember(BOB)).members_changed
-    assert played.table.members["b"].joined_at == 100
+    assert played.state.members["b"].joined_at == 100
 
 
 def test_lost_member_is_marked_until_it_returns() -> None:
     played = Played()
     assert played.commit(MarkLost("a", 77)).members_changed
     assert not played.commit(MarkLost("a", 77)).members_changed
-    assert played.table.members["a"].lost_since == 77
+    assert played.state.members["a"].lost_since == 77
     played.commit(Register(ANN))
-    assert played.table.members["a"].lost_since == 77, "the leader says when it is back"
+    assert played.state.members["a"].lost_since == 77, "the leader says when it is back"
     played.commit(MarkLost("a", 0))
-    assert played.table.members["a"].lost_since == 0
+    assert played.state.members["a"].lost_since == 0
 
 
 def test_released_vote_lasts_until_the_node_registers_again() -> None:
     played = Played()
     assert played.commit(ReleaseVote("a")).members_changed
-    assert played.table.members["a"].vote_released
+    assert played.state.members["a"].vote_released
     played.commit(MarkLost("a", 5))
-    assert played.table.members["a"].vote_released
+    assert played.state.members["a"].vote_released
     assert played.commit(Register(ANN)).members_changed
-    assert not played.table.members["a"].vote_released
+    assert not played.state.members["a"].vote_released
 
 
 @pytest.mark.parametrize("command", [MarkLost("z", 5), ReleaseVote("z")])
@@ -478,7 +478,7 @@ def test_unknown_member_is_not_recorded(command: Command) -> None:
 
 
 def test_newest_command_version_is_remembered() -> None:
-    table = ClusterState()
+    state = ClusterState()
     for number, version in enumerate((1, 3, 2)):
-        apply(table, Proposal(id=str(number), at=1, node="a", commands=(), version=version))
-    assert table.command_version == 3
+        apply(state, Proposal(id=str(number), at=1, node="a", commands=(), version=version))
+    assert state.command_version == 3

@@ -46,7 +46,7 @@ class Life:
     """A state with three members and the task `t`, submitted at 1,000 ms."""
 
     def __init__(self, *commands: Command, spec: TaskSpec = SPEC) -> None:
-        self.table = ClusterState()
+        self.state = ClusterState()
         self.count = 0
         self.changes: tuple[Change, ...] = ()
         for name in "abc":
@@ -58,14 +58,14 @@ class Life:
     def commit(self, *commands: Command, at: int = 1_000) -> Outcome:
         """Apply the commands and return the last outcome. All earlier ones must succeed."""
         self.count += 1
-        applied = apply(self.table, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
+        applied = apply(self.state, Proposal(id=f"p{self.count}", at=at, node="a", commands=commands))
         assert set(applied.outcomes[:-1]) <= {None}
         self.changes = applied.changes
         return applied.outcomes[-1]
 
     @property
     def row(self) -> Task:
-        return self.table.tasks["t"]
+        return self.state.tasks["t"]
 
 
 def given(attempt: int, node: str, *, fetch: bool = False) -> Assign:
@@ -169,7 +169,7 @@ def test_move_is_the_next_attempt_elsewhere() -> None:
     row = life.row
     assert (row.state, row.attempt, row.node, row.connections, row.reason) == (Q, 2, "b", 3, "it waited")
     assert (row.updated_at, row.size, row.failed_attempts, row.failures) == (7_000, 100, 0, ())
-    assert life.table.busy_nodes() == ["b"]
+    assert life.state.busy_nodes() == ["b"]
     stale = life.commit(Start("t", 1))
     assert isinstance(stale, Refusal), "the previous node is ignored"
 
@@ -227,11 +227,11 @@ def test_empty_probe_keeps_known_values() -> None:
 
 def test_size_from_aria2_wins_and_may_arrive_late() -> None:
     life = Life(SetFileInfo("t", 5), given(1, "a"))
-    assert life.table.expected_bytes("a") == 5
+    assert life.state.expected_bytes("a") == 5
     life.commit(Start("t", 1, 0))
     assert life.row.size == 5
     life.commit(Start("t", 1, 100), at=9_000)
-    assert (life.row.size, life.row.updated_at, life.table.expected_bytes("a")) == (100, 1_000, 100)
+    assert (life.row.size, life.row.updated_at, life.state.expected_bytes("a")) == (100, 1_000, 100)
     life.commit(Start("t", 1, 100))
     assert life.changes == ()
 
@@ -260,9 +260,9 @@ def test_queue_positions_never_go_backwards() -> None:
     life.commit(Submit("u", SPEC), Submit("v", urgent), at=5_000)
     life.commit(Submit("w", SPEC), at=3_000)  # by a node whose clock is behind
     life.commit(Submit("x", SPEC), at=5_001)
-    task_locks = {task.id: task.queue_position + AGE_MS * task.spec.priority for task in life.table.tasks.values()}
+    task_locks = {task.id: task.queue_position + AGE_MS * task.spec.priority for task in life.state.tasks.values()}
     assert task_locks == {"t": 1_000, "u": 5_000, "v": 5_000, "w": 5_000, "x": 5_001}
-    assert life.table.tasks["w"].created_at == 3_000
+    assert life.state.tasks["w"].created_at == 3_000
 
 
 def test_tasks_age_after_a_submit_from_the_future() -> None:
@@ -270,7 +270,7 @@ def test_tasks_age_after_a_submit_from_the_future() -> None:
     life.commit(Submit("future", SPEC), at=10_000 * HOUR)
     life.commit(Submit("old", SPEC), at=HOUR)
     life.commit(Submit("new", msgspec.structs.replace(SPEC, priority=Priority.HIGH)), at=2 * HOUR)
-    assert life.table.tasks["old"].queue_position < life.table.tasks["new"].queue_position
+    assert life.state.tasks["old"].queue_position < life.state.tasks["new"].queue_position
 
 
 def test_state_limits_tasks_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -319,11 +319,11 @@ def test_new_link_keeps_the_scheduled_start() -> None:
 
 def test_connections_count_against_the_origins_of_the_current_link() -> None:
     life = Life(Assign("t", 1, "a", "", connections=3))
-    assert [life.table.connections_to(o) for o in ("one:80", "two:8443", "new:21")] == [3, 3, 0]
+    assert [life.state.connections_to(o) for o in ("one:80", "two:8443", "new:21")] == [3, 3, 0]
     life.commit(Relink("t", ("ftp://new/f",)), given(2, "a"))
-    assert [life.table.connections_to(o) for o in ("one:80", "two:8443", "new:21")] == [0, 0, 8]
+    assert [life.state.connections_to(o) for o in ("one:80", "two:8443", "new:21")] == [0, 0, 8]
     life.commit(Complete("t", 2, RESULT))
-    assert life.table.connections_to("new:21") == 0
+    assert life.state.connections_to("new:21") == 0
 
 
 # -- origin holds -------------------------------------------------------------------------------------------------
@@ -339,30 +339,30 @@ def throttled(attempt: int, retry_after: int = 0, task: str = "t") -> Fail:
 def test_throttling_origin_is_put_on_hold_for_all_tasks() -> None:
     life = Life(given(1, "a"))
     assert life.commit(throttled(1), at=10_000) is None
-    assert life.table.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
     assert (life.row.state, life.row.failed_attempts, life.row.not_before) == (P, 0, 12_000)
 
 
 def test_other_failures_cause_no_hold() -> None:
     life = Life(given(1, "a"), failed(1), given(2, "a"), failed(2, 7, FailureKind.NODE), given(3, "b"))
     assert life.commit(Release("t", 3, "Lost.")) is None
-    assert life.table.holds == {}
+    assert life.state.holds == {}
 
 
 def test_hold_follows_retry_after_and_uses_no_attempt() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 90_000), at=10_000)
-    assert life.table.holds == dict.fromkeys(BOTH, Hold(100_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, Hold(100_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 100_000)
 
 
 def test_short_retry_after_gets_the_default_hold() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 1), at=10_000)
-    assert life.table.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 12_000)
     life.commit(given(2, "a"), throttled(2, 1), at=12_000)
-    assert life.table.holds["one:80"] == Hold(16_000, 2), "and longer each time"
+    assert life.state.holds["one:80"] == Hold(16_000, 2), "and longer each time"
     assert life.row.not_before == 16_000
 
 
@@ -370,7 +370,7 @@ def test_hold_lasts_at_most_a_day() -> None:
     assert MAX_HOLD_MS == 24 * HOUR
     life = Life(given(1, "a"))
     life.commit(throttled(1, 10**15), at=10_000)
-    assert life.table.holds == dict.fromkeys(BOTH, Hold(10_000 + 24 * HOUR, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, Hold(10_000 + 24 * HOUR, 1))
     assert life.row.not_before == 10_000 + 24 * HOUR
 
 
@@ -378,25 +378,25 @@ def test_consecutive_throttles_double_the_hold_and_simultaneous_ones_count_once(
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(throttled(1, task="u"), at=11_000)
-    assert life.table.holds["one:80"] == Hold(13_000, 1), "it was on its way already"
+    assert life.state.holds["one:80"] == Hold(13_000, 1), "it was on its way already"
     life.commit(given(2, "a"), throttled(2), at=13_000)
-    assert life.table.holds["one:80"] == Hold(17_000, 2), "it throttled again"
+    assert life.state.holds["one:80"] == Hold(17_000, 2), "it throttled again"
     life.commit(given(3, "a"), throttled(3), at=17_000)
-    assert life.table.holds["one:80"] == Hold(25_000, 3)
+    assert life.state.holds["one:80"] == Hold(25_000, 3)
 
 
 def test_hold_is_not_shortened_by_another() -> None:
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1, 60_000), at=10_000)
     life.commit(throttled(1, 5_000, task="u"), at=11_000)
-    assert life.table.holds["one:80"] == Hold(70_000, 1)
+    assert life.state.holds["one:80"] == Hold(70_000, 1)
 
 
 def test_success_clears_the_hold() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1), at=10_000)
     life.commit(given(2, "a"), Complete("t", 2, RESULT), at=12_000)
-    assert life.table.holds == {}
+    assert life.state.holds == {}
 
 
 def test_download_started_earlier_does_not_clear_the_hold() -> None:
@@ -404,7 +404,7 @@ def test_download_started_earlier_does_not_clear_the_hold() -> None:
     life = Life(Submit("u", only), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(Complete("u", 1, RESULT), at=11_999)
-    assert life.table.holds.keys() == set(BOTH), "it is still on hold"
+    assert life.state.holds.keys() == set(BOTH), "it is still on hold"
 
 
 def test_success_clears_only_its_own_origins() -> None:
@@ -412,7 +412,7 @@ def test_success_clears_only_its_own_origins() -> None:
     life = Life(Submit("u", only), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(Complete("u", 1, RESULT), at=12_000)
-    assert life.table.holds.keys() == {"two:8443"}
+    assert life.state.holds.keys() == {"two:8443"}
 
 
 @pytest.mark.parametrize(("later", "consecutive_failures"), [(0, 2), (1, 1)])
@@ -421,20 +421,20 @@ def test_throttle_count_expires(later: int, consecutive_failures: int) -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1), at=10_000)
     life.commit(given(2, "a"), throttled(2), at=12_000 + HOUR + later)
-    assert life.table.holds["one:80"].consecutive_failures == consecutive_failures
+    assert life.state.holds["one:80"].consecutive_failures == consecutive_failures
 
 
 def test_expired_holds_are_removed_when_any_origin_is_held() -> None:
     life = Life(Submit("u", TaskSpec(urls=("http://three/f",))), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(throttled(1, task="u"), at=12_000 + HOUR + 1)
-    assert life.table.holds.keys() == {"three:80"}
+    assert life.state.holds.keys() == {"three:80"}
 
 
 def test_magnet_link_has_no_origin_to_hold() -> None:
     life = Life(given(1, "a"), spec=TaskSpec(urls=("magnet:?xt=urn:btih:0",)))
     assert life.commit(throttled(1)) is None
-    assert life.table.holds == {}
+    assert life.state.holds == {}
 
 
 # -- attempts that were lost with their node ----------------------------------------------------------------------

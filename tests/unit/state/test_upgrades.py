@@ -28,11 +28,11 @@ async def test_failure_is_applied_without_the_retry_rules(end: Command, monkeypa
     monkeypatch.delattr(failure_commands, "retry")
     site.consensus.heal(upgraded.me.id)
     await site.settled()
-    expected, table = proposer.replica.table, upgraded.replica.table
-    assert (table.tasks, table.holds, table.outages) == (expected.tasks, expected.holds, expected.outages)
+    expected, state = proposer.replica.state, upgraded.replica.state
+    assert (state.tasks, state.holds, state.outages) == (expected.tasks, expected.holds, expected.outages)
 
 
 def test_snapshot_of_the_first_release_is_readable() -> None:
-    table = log_codec.decode_snapshot(msgspec.msgpack.decode(FIRST_SNAPSHOT.read_bytes()))
-    assert table.settings.slots == 2 and table.members and table.history.entries and table.tasks
-    assert all(task.spec.urls for task in table.tasks.values())
+    state = log_codec.decode_snapshot(msgspec.msgpack.decode(FIRST_SNAPSHOT.read_bytes()))
+    assert state.settings.slots == 2 and state.members and state.history.entries and state.tasks
+    assert all(task.spec.urls for task in state.tasks.values())

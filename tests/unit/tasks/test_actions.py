@@ -47,7 +47,7 @@ async def test_submission_returns_task(site: FakeSite, node: SiteNode) -> None:
     assert task.id == task.aria2_gid
     assert task.created_at.timestamp() * 1000 == site.clock.now()
     await site.settled()
-    assert all(task.id in other.replica.table.tasks for other in site.nodes.values())
+    assert all(task.id in other.replica.state.tasks for other in site.nodes.values())
     another = await node.submit(TaskCreate(urls=[URL], force=True), None)
     assert another.id != task.id
 
@@ -57,14 +57,14 @@ async def test_submission_needs_url_or_urls(node: SiteNode, create: TaskCreate) 
     with pytest.raises(InvalidInput) as caught:
         await node.submit(create, None)
     assert caught.value.field == "url"
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
 
 
 async def test_repeated_key_returns_same_task_only(site: FakeSite, node: SiteNode) -> None:
     first = await node.submit(TaskCreate(url=URL), "key")
     again = await site.nodes["a"].submit(TaskCreate(url=URL), "key")
     assert again.id == first.id
-    assert len(site.nodes["a"].replica.table.tasks) == 1
+    assert len(site.nodes["a"].replica.state.tasks) == 1
     with pytest.raises(Conflict, match="Idempotency-Key"):
         await node.submit(TaskCreate(url=f"{URL}2"), "key")
     assert (await node.submit(TaskCreate(url=URL, force=True), "other key")).id != first.id

@@ -52,7 +52,7 @@ def node(site: FakeSite) -> SiteNode:
 async def test_filter_conditions_are_combined(node: SiteNode, wanted: TaskFilter, fitting: list[int]) -> None:
     known = await node.services.bulk_actions.run_action(BulkRequest(action="remove", matching=wanted))
     assert known.done == [IDS[n] for n in fitting]
-    assert list(node.replica.table.tasks) == [task_id for task_id in IDS if task_id not in known.done]
+    assert list(node.replica.state.tasks) == [task_id for task_id in IDS if task_id not in known.done]
 
 
 async def test_action_runs_on_all_matching_tasks(site: FakeSite, node: SiteNode) -> None:
@@ -63,7 +63,7 @@ async def test_action_runs_on_all_matching_tasks(site: FakeSite, node: SiteNode)
     assert {node.task(task_id).state for task_id in IDS} == {TaskState.PAUSED}
     known = await node.services.bulk_actions.run_action(BulkRequest(action="remove", matching=TaskFilter(q="film")))
     assert known.done == IDS[:2]
-    assert list(node.replica.table.tasks) == IDS[2:]
+    assert list(node.replica.state.tasks) == IDS[2:]
 
 
 async def test_dry_run_of_delete_says_what_it_frees(site: FakeSite, node: SiteNode) -> None:
@@ -71,9 +71,9 @@ async def test_dry_run_of_delete_says_what_it_frees(site: FakeSite, node: SiteNo
     await site.commit(Assign(IDS[0], 1, node.me.id, ""), Complete(IDS[0], 1, files))
     request = BulkRequest(action="delete", matching=TaskFilter(ids=IDS[:2]), dry_run=True)
     known = await node.services.bulk_actions.run_action(request)
-    assert (known.done_count, known.freed_bytes, len(node.replica.table.tasks)) == (2, 700, len(IDS))
+    assert (known.done_count, known.freed_bytes, len(node.replica.state.tasks)) == (2, 700, len(IDS))
     await node.services.bulk_actions.run_action(msgspec.structs.replace(request, dry_run=False))
-    assert list(node.replica.table.deletions_on(node.me.id)) == IDS[:1]
+    assert list(node.replica.state.deletions_on(node.me.id)) == IDS[:1]
 
 
 async def test_refusals_have_reasons(node: SiteNode) -> None:

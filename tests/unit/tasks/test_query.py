@@ -83,7 +83,7 @@ async def test_filters(site: FakeSite, listing: TaskQuery) -> None:
     assert await found(listing, offset=9, limit=1) == " of 5"
 
 
-async def test_search_follows_table(site: FakeSite, listing: TaskQuery) -> None:
+async def test_search_follows_state(site: FakeSite, listing: TaskQuery) -> None:
     assert await found(listing, q="zulu") == ""
     await site.commit(Submit(task_id(7), spec("zulu.bin")))
     assert await found(listing, q="zulu") == "7"
@@ -178,11 +178,11 @@ async def test_pages_show_every_task_once(sort: str, q: str) -> None:
 
 async def stir(site: FakeSite, node: SiteNode, rng: random.Random, throughout: set[str], new: str) -> None:
     """Make a random change to the tasks."""
-    victim = rng.choice(sorted(node.replica.table.tasks))
+    victim = rng.choice(sorted(node.replica.state.tasks))
     row = node.task(victim)
     progress = {
         i: Progress(attempt=t.attempt, completed=rng.randrange(9), total=9, speed=rng.randrange(9))
-        for i, t in node.replica.table.tasks.items()
+        for i, t in node.replica.state.tasks.items()
         if t.attempt
     }
     node.node_status.update(StatusReport(node=M, tasks=progress))
@@ -220,12 +220,12 @@ async def test_indexes_are_consistent_while_built(site: FakeSite, monkeypatch: p
     assert len(await words) == 5
     second = asyncio.create_task(task_index.sorted_by("name"))
     await asyncio.sleep(0)
-    node.replica.load(encode_snapshot(take(node.replica.table)))()
+    node.replica.load(encode_snapshot(take(node.replica.state)))()
     assert numbers(node, await second) == [1, 2, 0, 4, 9]
 
 
 def numbers(node: SiteNode, seqs: Iterable[int]) -> list[int]:
-    return [int(node.replica.table.order[seq], 16) for seq in seqs]
+    return [int(node.replica.state.order[seq], 16) for seq in seqs]
 
 
 async def test_unused_indexes_are_dropped(site: FakeSite, listing: TaskQuery) -> None:

@@ -33,7 +33,7 @@ def creates(count: int, **fields: object) -> list[TaskCreate]:
 
 def row(node: SiteNode, task_id: str | None) -> Task:
     assert task_id is not None
-    return node.replica.table.tasks[task_id]
+    return node.replica.state.tasks[task_id]
 
 
 # -- duplicates
@@ -110,27 +110,27 @@ async def test_batch_accepts_and_refuses_tasks_separately(site: FakeSite, node: 
     assert twice.problem and twice.problem.task == first.id
     assert (row(node, first.id).spec.dir, row(node, first.id).state) == ("films", TaskState.PAUSED)
     assert row(node, forced.id).spec.urls == (URL,)
-    assert list(node.replica.table.order.values()) == [known, first.id, forced.id]
+    assert list(node.replica.state.order.values()) == [known, first.id, forced.id]
 
 
 async def test_large_batch_keeps_order_and_short_history(site: FakeSite, node: SiteNode) -> None:
-    before = len(node.replica.table.history.entries)
+    before = len(node.replica.state.history.entries)
     known = await node.submissions.submit_all(creates(3_000), None)
     assert (known.accepted, known.refused, len(known.results)) == (3_000, 0, 3_000)
-    assert list(node.replica.table.order.values()) == [item.id for item in known.results]
-    changes = list(node.replica.table.history.entries)[before:]
+    assert list(node.replica.state.order.values()) == [item.id for item in known.results]
+    changes = list(node.replica.state.history.entries)[before:]
     assert {entry.kind for entry in changes} == {Kind.TASK_SUBMITTED}
     assert sum(entry.count for entry in changes) == 3_000
     assert len(changes) < 60
     await site.settled()
-    assert all(other.replica.table.tasks.keys() == node.replica.table.tasks.keys() for other in site.nodes.values())
+    assert all(other.replica.state.tasks.keys() == node.replica.state.tasks.keys() for other in site.nodes.values())
 
 
 async def test_repeated_batch_key_returns_same_tasks(node: SiteNode) -> None:
     first = await node.submissions.submit_all(creates(200), "key")
     again = await node.submissions.submit_all(creates(200), "key")
     assert again == first
-    assert len(node.replica.table.tasks) == 200
+    assert len(node.replica.state.tasks) == 200
     other = await node.submissions.submit_all(creates(2, priority="high"), "key")
     assert [item.problem.code for item in other.results if item.problem] == ["conflict", "conflict"]
 
@@ -139,7 +139,7 @@ async def test_too_large_batch_is_refused(node: SiteNode) -> None:
     with pytest.raises(InvalidInput, match="10,000") as caught:
         await node.submissions.submit_all(creates(MAX_BATCH + 1), None)
     assert caught.value.field == "tasks"
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
     assert (await node.submissions.submit_all([], None)).accepted == 0
 
 
@@ -217,11 +217,11 @@ async def test_edit_changes_given_fields_and_null_resets(node: SiteNode) -> None
     )
     assert (known.max_attempts, known.priority, known.status) == (5, "high", "pending")
     assert row(node, task_id).queue_position == turn - 2 * 30 * 60_000, "placed as if submitted that way"
-    last = node.replica.table.history.entries[-1]
+    last = node.replica.state.history.entries[-1]
     assert (last.kind, last.detail) == (Kind.TASK_EDITED, "out, options, priority, tags, max_attempts")
-    entries = len(node.replica.table.history.entries)
+    entries = len(node.replica.state.history.entries)
     assert await node.task_actions.edit(task_id, patch) == known
-    assert len(node.replica.table.history.entries) == entries, "no change"
+    assert len(node.replica.state.history.entries) == entries, "no change"
 
 
 @pytest.mark.parametrize(

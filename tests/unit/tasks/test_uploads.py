@@ -106,11 +106,11 @@ async def test_size_counts_selected_files(site: FakeSite, node: SiteNode) -> Non
     await site.commit(Assign(task.id, 1, me, "why"), Start(task.id, 1, 16384))
     assert await counted("3,1", dir="x") == 16384, "the same files, so aria2's size still applies"
     assert await counted("1-2") == 21
-    assert all(n.replica.table.tasks[task.id].size == 21 for n in site.nodes.values())
-    assert node.replica.table.tasks[task.id].state == "pending"
+    assert all(n.replica.state.tasks[task.id].size == 21 for n in site.nodes.values())
+    assert node.replica.state.tasks[task.id].state == "pending"
     await site.commit(Assign(task.id, 2, me, "why"))
-    assert node.replica.table.expected_bytes(me) == 21, "so much is kept free for it"
-    assert node.replica.table.history.entries[-2].detail == "options"
+    assert node.replica.state.expected_bytes(me) == 21, "so much is kept free for it"
+    assert node.replica.state.history.entries[-2].detail == "options"
     with pytest.raises(InvalidInput, match="from 1 to 3") as caught:
         await counted("4")
     assert caught.value.field == "options.select-file"
@@ -124,7 +124,7 @@ async def test_selection_cannot_change_without_document(site: FakeSite, node: Si
         await n.document_folder.remove(digest(SET))
     with pytest.raises(Unavailable, match="Try again soon"):
         await node.task_actions.edit(task.id, patch)
-    assert node.replica.table.tasks[task.id].spec.options == {}
+    assert node.replica.state.tasks[task.id].spec.options == {}
     assert (await node.task_actions.edit(task.id, TaskPatch(priority="high"))).total_bytes == 321
     await site.nodes["a"].document_folder.put(digest(SET), SET)
     assert (await node.task_actions.edit(task.id, patch)).total_bytes == 1
@@ -136,8 +136,8 @@ async def test_metalink_size_includes_waiting_files(site: FakeSite, node: SiteNo
     node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 0, known)
     async with working(node):
         await site.commit(Assign(task.id, 1, node.me.id, "why"))
-        await until(lambda: node.replica.table.tasks[task.id].state == "downloading")
-    assert node.replica.table.tasks[task.id].size == size
+        await until(lambda: node.replica.state.tasks[task.id].state == "downloading")
+    assert node.replica.state.tasks[task.id].size == size
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ async def test_document_needs_majority(site: FakeSite, node: SiteNode) -> None:
     site.peers.unreachable = {"a:8000", "c:8000"}
     with pytest.raises(NoQuorum, match="Nothing was submitted"):
         await node.submit(upload(), None)
-    assert node.replica.table.tasks == {}
+    assert node.replica.state.tasks == {}
     site.peers.unreachable = {"a:8000"}
     await node.submit(upload(), None)
 

@@ -58,7 +58,7 @@ async def test_statistics_are_bounded_and_survive_a_snapshot() -> None:
     days = [(date(2026, 1, 1) + timedelta(days=number)).isoformat() for number in range(400)]
     tags = {f"show={number}": 1 for number in range(100)}
     await site.commit(*(RecordUsage(DayUsage(day=day, tags=tags)) for day in days))
-    usage = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(node.replica.table))).usage
+    usage = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(node.replica.state))).usage
     assert list(usage) == days[-MAX_DAYS:]
     assert {(len(day.tags), sum(day.tags.values())) for day in usage.values()} == {(MAX_NAMES + 1, 100)}
 

@@ -373,9 +373,9 @@ async def test_task_removed_with_data_leaves_no_files(site: FakeSite) -> None:
         node.storage.refusal = "The disk is gone."
         await site.commit(Remove(A, data=True))
         await rounds(node)
-        assert list(node.replica.table.deletions_on(node.me.id)) == [A], "the node tries again"
+        assert list(node.replica.state.deletions_on(node.me.id)) == [A], "the node tries again"
         node.storage.refusal = ""
-        await until(lambda: not node.replica.table.deletions_on(node.me.id))
+        await until(lambda: not node.replica.state.deletions_on(node.me.id))
     assert not node.storage.published
 
 
@@ -451,7 +451,7 @@ async def test_failing_task_does_not_stop_others(site: FakeSite) -> None:
         await until(lambda: (node.row(A)(), node.row(B)()) == ("failed", "completed"))
 
 
-async def test_nothing_is_deleted_before_table_is_ready(site: FakeSite) -> None:
+async def test_nothing_is_deleted_before_state_is_ready(site: FakeSite) -> None:
     """A stale state lacks the newest tasks, so their data would be deleted."""
     [node] = await site.up("a")
     await site.commit(*given(A, node), Start(A, 1))
@@ -729,7 +729,7 @@ async def test_one_error_does_not_stop_round(site: FakeSite) -> None:
 # -- limits -------------------------------------------------------------------------------------------------------
 
 
-async def test_slots_and_limits_come_from_table(site: FakeSite) -> None:
+async def test_slots_and_limits_come_from_state(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await until(lambda: node.downloader.limits == Aria2Limits(slots=2))
@@ -899,7 +899,7 @@ async def test_retry_after_of_server_is_reported(site: FakeSite, not_before: int
         await until(lambda: node.row(A)() == "pending")
     assert node.task(A).not_before == site.clock.now() + not_before
     assert node.task(A).failed_attempts == 0
-    assert [origin.until for origin in node.replica.table.holds.values()] == [site.clock.now() + not_before]
+    assert [origin.until for origin in node.replica.state.holds.values()] == [site.clock.now() + not_before]
 
 
 async def test_missing_retry_after_uses_default_delay(site: FakeSite) -> None:
