@@ -6,7 +6,8 @@ from datetime import UTC, datetime
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.render import (
+from ariacluster.cli.safe_text import elide, plain
+from ariacluster.cli.tables_and_bars import (
     LEADER,
     TASK_ICONS,
     UNKNOWN_ICON,
@@ -20,7 +21,6 @@ from ariacluster.cli.render import (
     slots,
     table,
 )
-from ariacluster.cli.safe_text import elide, plain
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.resources import ClusterResource, HistoryEntry, NodeResource, StatusResource

@@ -9,7 +9,7 @@ import typer
 import typer.main
 from typer.core import TyperGroup
 
-from ariacluster.cli.framework import (
+from ariacluster.cli.command_groups import (
     COMPLETION_VARIABLE,
     CommandWithSections,
     DebugOption,

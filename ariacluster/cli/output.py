@@ -17,7 +17,7 @@ from ariacluster.domain.errors import AriaClusterError, NoLeader
 from ariacluster.protocol.problems import problem_of
 
 if TYPE_CHECKING:
-    from ariacluster.cli.framework import OutputFormat
+    from ariacluster.cli.command_groups import OutputFormat
 
 PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""

@@ -13,11 +13,19 @@ from rich.live import Live
 from rich.text import Text
 
 from ariacluster import units
+from ariacluster.cli.command_groups import Invocation
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import Invocation
 from ariacluster.cli.output import Output
-from ariacluster.cli.render import TASK_ICONS, UNKNOWN_ICON, Cell, activity_bar, bar, indent_wrapped, task_state
 from ariacluster.cli.safe_text import elide, plain
+from ariacluster.cli.tables_and_bars import (
+    TASK_ICONS,
+    UNKNOWN_ICON,
+    Cell,
+    activity_bar,
+    bar,
+    indent_wrapped,
+    task_state,
+)
 from ariacluster.cli.task_view import locations, reason_text
 from ariacluster.cli.task_watch import FINAL_STATES, View, Watch, follow
 from ariacluster.client.client import NodeClient

@@ -22,8 +22,8 @@ from ariacluster.cli.cluster_view import (
 from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import progress_rows
-from ariacluster.cli.render import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
 from ariacluster.cli.safe_text import elide, plain
+from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.client.events import Disconnected, EventStream
 from ariacluster.messages import to_text

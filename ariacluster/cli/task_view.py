@@ -6,8 +6,8 @@ from datetime import datetime
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.render import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.resources import LiveResource, TaskResource
 

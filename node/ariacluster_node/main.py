@@ -9,10 +9,10 @@ from typing import Annotated
 import structlog
 import typer
 
-import ariacluster_node.system.preload  # noqa: F401
-from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, program
+import ariacluster_node.system.aiohttp_preload  # noqa: F401
+from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, program
 from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
-from ariacluster_node import terminal
+from ariacluster_node import terminal_messages
 from ariacluster_node.node import Node
 from ariacluster_node.system import config, lifecycle, logs
 from ariacluster_node.system.config import Settings
@@ -74,9 +74,9 @@ def up(
     flags = context.params | {"tags": config.parse_tags(tags or [])}
     del flags["config_file"]
     settings = config.load(flags, file=config_file)
-    if terminal.is_used(settings):
+    if terminal_messages.is_used(settings):
         logs.configure("warning", "terminal")
-        terminal.write("Looking for other nodes …\n")
+        terminal_messages.write("Looking for other nodes …\n")
     else:
         logs.configure(settings.log_level, "json" if settings.log_format == "json" else "text")
     systemd = SystemdNotifier()

@@ -17,8 +17,8 @@ from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
-from ariacluster_node import terminal
-from ariacluster_node.api import limits
+from ariacluster_node import terminal_messages
+from ariacluster_node.api import client_limits
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
@@ -31,7 +31,7 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
-from ariacluster_node.events.notification_sender import AppriseSender
+from ariacluster_node.events.webhooks_and_apprise import AppriseSender
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.download_folder import SAVED_FILE
@@ -259,7 +259,7 @@ class Node:
         if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         app = self._wiring.create_app(self._create_guard())
-        await self._cleanup.enter_async_context(limits.running_server(app, *self._api_sockets))
+        await self._cleanup.enter_async_context(client_limits.running_server(app, *self._api_sockets))
         self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
 
     def _create_guard(self) -> RequestGuard:
@@ -374,16 +374,18 @@ class Node:
 
     def _log_started(self) -> None:
         settings, me, leader = self._settings, self._wiring.local_node.member, self._wiring.local_node.leader()
-        if not terminal.is_used(settings):
+        if not terminal_messages.is_used(settings):
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=f"http://{me.api_address}", downloads=downloads)
             return
-        terminal.write(
-            terminal.start_message(me, settings.cluster, leader.name if leader else "", settings.download_folder)
+        terminal_messages.write(
+            terminal_messages.start_message(
+                me, settings.cluster, leader.name if leader else "", settings.download_folder
+            )
         )
         if not self._prints_events:
             self._prints_events = True
-            self._wiring.services.history.watch(lambda entries: terminal.print_events(entries, me.id))
+            self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
 
 
 def _bound_address(listener: socket.socket) -> str:

@@ -43,9 +43,9 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterManager
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
-from ariacluster_node.events.notification_sender import NotificationSender
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
+from ariacluster_node.events.webhooks_and_apprise import NotificationSender
 from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
 from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
 from ariacluster_node.files.share_links import ShareLinks
@@ -68,7 +68,6 @@ from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.actions import ActionRunner
 from ariacluster_node.worker.aria2_state import Aria2State
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
@@ -77,6 +76,7 @@ from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.heartbeats import Heartbeats
 from ariacluster_node.worker.incidents import Incidents
 from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
+from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.usage_meter import UsageMeter
 from ariacluster_node.worker.worker import Worker

@@ -19,8 +19,8 @@ from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
+from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.aria2.resolver import Resolver
-from ariacluster_node.aria2.supervisor import SupervisorTimings
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.fake_downloader import FakeDownloader
 from tests.support.origin import Origin, serving

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.events.notification_sender import AppriseSender
+from ariacluster_node.events.webhooks_and_apprise import AppriseSender
 from tests.support.fake_notification_sender import FakeNotificationSender, webhook
 
 

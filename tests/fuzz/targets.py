@@ -8,7 +8,7 @@ from ariacluster.domain.metalink import V3, V4, read_metalink
 from ariacluster.domain.torrent import read_torrent
 from ariacluster.protocol import input_file
 from ariacluster_node.cluster import peer_messages
-from ariacluster_node.cluster.mdns.service_info import entry_name, from_txt, to_txt
+from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Pause, Proposal

@@ -17,7 +17,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from ariacluster.protocol import routes
-from ariacluster_node.cluster.mdns.service_info import entry_name, from_txt, to_txt
+from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
 from ariacluster_node.cluster.peer_messages import ReportFrame, encode, peer_token
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from ariacluster_node.api.limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS
+from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS
 
 from . import available
 from .host import Host

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.task import Copies
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Command, MarkLost, Register, Remove, Unregister
-from ariacluster_node.state.locations import locations_of
+from ariacluster_node.state.file_locations import locations_of
 from tests.support.delivery_model import DeliveryModel
 
 NODES = "abcd"

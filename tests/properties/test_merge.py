@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal
-from ariacluster_node.state.merge import export_commands, resolve_conflict
+from ariacluster_node.state.merge_rules import export_commands, resolve_conflict
 from ariacluster_node.state.state_machine import apply
 from tests.support.invariants import check
 

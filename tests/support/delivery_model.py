@@ -8,7 +8,7 @@ from ariacluster.domain.task import FileEntry, Result, Task, TaskSpec, TaskState
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Complete, FilesDeleted, Proposal, Register, Submit
-from ariacluster_node.state.locations import holders_of
+from ariacluster_node.state.file_locations import holders_of
 from ariacluster_node.state.state_machine import apply
 from tests.support import full_scan
 

@@ -26,7 +26,7 @@ from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle
 from ariacluster_node.worker import completion, handoff, reconcile
-from ariacluster_node.worker.actions import ActionRunner
+from ariacluster_node.worker.plan_execution import ActionRunner
 
 ACTIONS: dict[str, Any] = {kind.__name__: kind for kind in get_args(reconcile.Action)}
 

@@ -65,7 +65,7 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.system.credentials import with_links
+from ariacluster_node.system.credential_detection import with_links
 from tests.support.full_scan import DAY_MS, check, derived, fetched, servers
 
 __all__ = ["Witness", "check", "derived", "servers"]

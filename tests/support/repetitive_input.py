@@ -22,9 +22,9 @@ PACKAGES = (ROOT / "ariacluster", ROOT / "node" / "ariacluster_node", ROOT / "ui
 
 PARSERS = (
     *(f"ariacluster.{name}" for name in ("domain", "protocol", "units", "messages", "time_zones")),
-    *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "system.credentials", "system.peer_addresses")),
-    *(f"ariacluster_node.{name}" for name in ("aria2.document_file", "aria2.http_validators", "cluster.peer_messages")),
-    "ariacluster_node.aria2.error_pages",
+    *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "cluster.peer_messages")),
+    *(f"ariacluster_node.system.{name}" for name in ("credential_detection", "peer_addresses")),
+    *(f"ariacluster_node.aria2.{name}" for name in ("document_file", "error_pages", "http_validators")),
 )
 """The modules whose functions can be called with any text, because they have no side effects."""
 
@@ -192,6 +192,7 @@ def repetitions(pattern: re.Pattern[Any]) -> list[Repetition]:
 
 def scanners() -> dict[str, Callable[[str], object]]:
     """Return the public functions of `PARSERS` that need only a text or bytes, by full name."""
+    assert set(PARSERS) <= {name.removesuffix(".__init__") for name in sources()}
     found: dict[str, Callable[[str], object]] = {}
     for name in sources():
         if name.startswith(PARSERS):

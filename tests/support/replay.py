@@ -16,7 +16,7 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.api_resources import history_entry, task_resource
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Proposal
-from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.state_machine import ApplyResult, apply
 
 RESTART_EVERY = 400

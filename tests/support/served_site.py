@@ -14,7 +14,7 @@ from aiohttp.typedefs import Handler
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec
 from ariacluster.protocol.resources import TaskResource
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.state.commands import Assign, Command, Complete, Fail, Pause, Register, Submit
 
@@ -49,7 +49,7 @@ class ServedApi:
         app.middlewares.insert(0, self._intercept)
         listener = socket.create_server(("127.0.0.1", self.port))
         self.port = listener.getsockname()[1]
-        await self._server.enter_async_context(limits.running_server(app, listener))
+        await self._server.enter_async_context(client_limits.running_server(app, listener))
         self._server.push_async_callback(_stop_accepting, listener)
 
     async def stop(self) -> None:

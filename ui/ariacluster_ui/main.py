@@ -15,7 +15,7 @@ import msgspec
 import platformdirs
 import typer
 
-from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, program
+from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, program
 from ariacluster.client.address import LOCAL, URL_VARIABLE, local_url
 from ariacluster.domain.errors import InvalidInput, StartFailed
 from ariacluster.domain.member import host_port

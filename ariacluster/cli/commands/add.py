@@ -16,9 +16,9 @@ import typer
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
 from ariacluster import units
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
 from ariacluster.cli.task_options import ARGUMENTS, parse_copies, parse_pairs, parse_start_time

@@ -5,8 +5,8 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.cluster_view import cluster_details
+from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.completion import complete_clusters, complete_nodes
-from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.client.address import normalize
 from ariacluster.client.client import NodeClient

@@ -12,7 +12,7 @@ from urllib.parse import urlencode, urlsplit
 import typer
 import typer.completion
 
-from ariacluster.cli.framework import COMPLETION_VARIABLE, Invocation, command
+from ariacluster.cli.command_groups import COMPLETION_VARIABLE, Invocation, command
 from ariacluster.client.address import locate
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState

@@ -10,12 +10,12 @@ from rich.text import Text
 
 from ariacluster import units
 from ariacluster.cli.cluster_view import drain_sentence, node_details, node_table
+from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.render import node_state
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.tables_and_bars import node_state
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource

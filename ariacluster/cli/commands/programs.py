@@ -11,8 +11,8 @@ from typing import Any, NoReturn
 import typer
 from typer.core import TyperCommand
 
+from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, example_text, invocation_of
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, example_text, invocation_of
 from ariacluster.domain.errors import StartFailed
 
 NODE_PROGRAM = "ariacluster-node"

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import typer
 
+from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.programs import find
-from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.domain.errors import StartFailed
 
 NAME = "ariacluster.service"

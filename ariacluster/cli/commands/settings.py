@@ -7,10 +7,10 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
+from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import Invocation, command, group
-from ariacluster.cli.render import Cell, Column, table
 from ariacluster.cli.safe_text import plain
+from ariacluster.cli.tables_and_bars import Cell, Column, table
 from ariacluster.domain.settings import SETTINGS, ClusterSettings, Strategy
 from ariacluster.protocol.requests import SettingsPatch
 

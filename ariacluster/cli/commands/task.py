@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
+from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands import task_actions, task_files
 from ariacluster.cli.commands.completion import complete_tasks
-from ariacluster.cli.framework import Invocation, command, group
 from ariacluster.cli.progress_view import watch_all, watch_tasks
 from ariacluster.cli.task_list_watch import watch_list
 from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, describe_filter, filter_of

@@ -7,9 +7,9 @@ import msgspec
 import typer
 from rich.text import Text
 
+from ariacluster.cli.command_groups import Invocation, Work, command
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags, complete_tasks
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import Invocation, Work, command
 from ariacluster.cli.output import exit_code
 from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.prompt import YesOption, confirm_or_exit

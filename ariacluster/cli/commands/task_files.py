@@ -14,8 +14,8 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
+from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.task_actions import TaskArgument
-from ariacluster.cli.framework import Invocation, command
 from ariacluster.cli.output import Output
 from ariacluster.cli.safe_text import plain
 from ariacluster.client.client import NodeClient

@@ -10,7 +10,7 @@ from aiohttp.typedefs import Handler
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_node.api import cluster, health, history, limits, nodes, openapi, settings, tasks
+from ariacluster_node.api import client_limits, cluster, health, history, nodes, openapi, settings, tasks
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.security import RequestGuard
@@ -28,18 +28,18 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         check(request)
-        thread_slot.set(partial(request.app[limits.THREADS].slot_for, request.remote))
+        thread_slot.set(partial(request.app[client_limits.THREADS].slot_for, request.remote))
         try:
-            return await limits.send_counted(request, await handler(request))
+            return await client_limits.send_counted(request, await handler(request))
         finally:
-            limits.release_body(request)
+            client_limits.release_body(request)
 
     app = web.Application(
         middlewares=[client_middleware, error_middleware, guard_middleware, catch_up_middleware],
         client_max_size=MAX_BODY_BYTES,
     )
     app[SERVICES] = services
-    limits.add_to(app)
+    client_limits.add_to(app)
     app.on_response_prepare.append(_add_headers)
     for module in (tasks, nodes, settings, cluster, history, openapi, health):
         app.add_routes(module.routes)

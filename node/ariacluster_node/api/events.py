@@ -10,9 +10,9 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, NotReady, Overloaded
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.events import MAX_TOP, TOPICS, Frame, Watch
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
+from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.request_parsing import check_query, int_param, split_commas
-from ariacluster_node.api.responses import abort_connection
 from ariacluster_node.api.route_declarations import COMMA_LIST, Parameter, Routes, integer
 from ariacluster_node.api.services import read_services
 from ariacluster_node.events.subscriptions import EventHub, Subscription
@@ -83,7 +83,7 @@ async def events(request: web.Request) -> web.StreamResponse:
     socket = web.WebSocketResponse(
         heartbeat=HEARTBEAT_S, max_msg_size=MAX_MESSAGE_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
     )
-    with limits.stream_of(request):
+    with client_limits.stream_of(request):
         async with request.app[HUB].subscribe(topics, since=since, watch=watch, top=top) as subscription:
             if socket.can_prepare(request):
                 return await _serve_socket(request, socket, subscription)
@@ -132,7 +132,7 @@ async def _send(request: web.Request, socket: web.WebSocketResponse, subscriptio
 
 
 async def _receive(request: web.Request, socket: web.WebSocketResponse, subscription: Subscription) -> None:
-    async for frame in limits.messages(request, socket):
+    async for frame in client_limits.messages(request, socket):
         if frame.type is WSMsgType.ERROR:  # too large or invalid: aiohttp has closed the connection
             return
         try:

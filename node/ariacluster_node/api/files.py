@@ -21,10 +21,11 @@ from ariacluster.protocol.browser_headers import (
     relayed_request_headers,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
+from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import bool_param, check_query, parse_body, split_commas
-from ariacluster_node.api.responses import abort_connection, json_response, read_response
+from ariacluster_node.api.responses import json_response, read_response
 from ariacluster_node.api.route_declarations import (
     FLAG,
     TASK_ID,
@@ -80,7 +81,7 @@ async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
     services = await read_services(request)
     task = services.task_actions.find(request.match_info["id"])
-    with limits.relay_of(request):
+    with client_limits.relay_of(request):
         return read_response(services, await request.app[FILES].list_files(task, relayed=is_from_member(request)))
 
 
@@ -231,7 +232,7 @@ async def _relay(request: web.Request, node: str, path: str, name: str, *, inlin
     """Send the bytes of another node as the file `name`, or raise its error."""
     query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
     path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
-    with limits.relay_of(request):
+    with client_limits.relay_of(request):
         async with request.app[FILES].request_file(node, request.method, path, headers) as peer_response:
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await _read_error(peer_response)

@@ -14,9 +14,9 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.limits import messages
+from ariacluster_node.api.client_limits import abort_connection, messages
 from ariacluster_node.api.request_parsing import parse_body, read_body
-from ariacluster_node.api.responses import abort_connection, error_response, json_response
+from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FileRange

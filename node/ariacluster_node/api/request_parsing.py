@@ -16,7 +16,7 @@ from ariacluster.domain.errors import (
     UnsupportedMediaType,
 )
 from ariacluster.messages import message
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
 from ariacluster_node.api.route_declarations import Parameter
 
 T = TypeVar("T")
@@ -74,13 +74,13 @@ async def parse_body(request: web.Request, body_type: type[T], *, max_bytes: int
 async def parse_batch(request: web.Request, body_type: type[T], *, max_bytes: int = MAX_BODY_BYTES) -> AsyncIterator[T]:
     """Parse the body like `parse_body` once the client has a free slot for batches. Hold the slot while the block runs."""
     body = await _read_json(request, max_bytes)
-    async with request.app[limits.BATCHES].slot_for(request.remote):
+    async with request.app[client_limits.BATCHES].slot_for(request.remote):
         began = time.thread_time()
         try:
             value = _decode(body, body_type)
         finally:
             # Decoding blocks the event loop. The pause leaves time for other work even if all slots are decoding.
-            await asyncio.sleep(limits.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
+            await asyncio.sleep(client_limits.MAX_CONCURRENT_BATCHES * (time.thread_time() - began))
         yield value
 
 
@@ -118,7 +118,7 @@ async def read_body(request: web.Request, max_bytes: int) -> bytes:
         async with asyncio.timeout(BODY_TIMEOUT_S):
             async for data in request.content.iter_any():
                 body += data
-                limits.take_body(request, len(data))
+                client_limits.take_body(request, len(data))
                 if len(body) > max_bytes:
                     raise too_large
     except TimeoutError:

@@ -37,9 +37,3 @@ def paging_headers(request: web.Request, total: int, cursor: str | None) -> dict
         next_page = request.rel_url.without_query_params("offset").update_query(cursor=cursor)
         headers["Link"] = f'<{next_page}>; rel="next"'
     return headers
-
-
-def abort_connection(request: web.Request) -> None:
-    """Drop the connection without flushing it or a closing handshake, which a stalled client would never read."""
-    if request.transport is not None:
-        request.transport.abort()

@@ -26,7 +26,7 @@ from ariacluster.protocol.requests import (
     TaskFilter,
     TaskPatch,
 )
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import (
     MAX_BODY_BYTES,
@@ -226,7 +226,7 @@ async def live(request: web.Request) -> web.Response:
     """If another member forwards the request, skip the read barrier: that member has just passed it."""
     relayed = is_from_member(request)
     services = request.app[SERVICES] if relayed else await read_services(request)
-    with limits.relay_of(request):
+    with client_limits.relay_of(request):
         return read_response(services, await services.live_details.fetch(request.match_info["id"], relayed=relayed))
 
 

@@ -12,7 +12,7 @@ from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.routes import OUTGOING
 from ariacluster_node.aria2.interface import Job
-from ariacluster_node.system.credentials import LOGIN_OPTIONS, public_headers, public_link, public_options
+from ariacluster_node.system.credential_detection import LOGIN_OPTIONS, public_headers, public_link, public_options
 
 CONNECTIONS, SPLIT = 16, 8
 """Default limits for the connections of a download: per server, and over all mirrors."""

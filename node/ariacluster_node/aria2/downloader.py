@@ -27,11 +27,10 @@ from ariacluster_node.aria2.linked_documents import (
     continue_all,
     excess_reason,
 )
-from ariacluster_node.aria2.process import Aria2Process
+from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.response_log import Response, ResponseLog
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
-from ariacluster_node.aria2.supervisor import Aria2Supervisor, SupervisorTimings
 from ariacluster_node.state.retry import FILE_SYSTEM_LIMIT, IO_ERROR, RANGE_MISMATCH
 from ariacluster_node.system.clock import Clock
 

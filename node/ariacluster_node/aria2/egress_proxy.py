@@ -28,7 +28,7 @@ from ariacluster_node.aria2.download_options import Aria2Job, has_cookie_header,
 from ariacluster_node.aria2.egress_tunnel import Tunnel, TunnelLimiter
 from ariacluster_node.aria2.response_log import REFUSED_STATUS, ResponseLog, Visitor, site_of
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, OTHER_SERVER, UNKNOWN_HOST
-from ariacluster_node.system.credentials import is_trusted
+from ariacluster_node.system.credential_detection import is_trusted
 
 log = structlog.get_logger()
 

@@ -24,7 +24,7 @@ from ariacluster_node.aria2.egress_proxy import Refusal
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.response_log import REFUSED_STATUS, Response, ResponseLog
 from ariacluster_node.state import retry
-from ariacluster_node.system.credentials import has_token, is_trusted
+from ariacluster_node.system.credential_detection import has_token, is_trusted
 
 SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
 """Extensions of server-side scripts, which say nothing about the file that they send."""

@@ -30,7 +30,7 @@ from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.rpc import Call, Rpc
 from ariacluster_node.aria2.status import Entry
 from ariacluster_node.state.retry import BAD_OPTION, IO_ERROR
-from ariacluster_node.system.credentials import LOGIN_OPTIONS, is_trusted
+from ariacluster_node.system.credential_detection import LOGIN_OPTIONS, is_trusted
 
 log = structlog.get_logger()
 

@@ -25,7 +25,7 @@ from ariacluster_node.aria2.http_validators import validator_of
 from ariacluster_node.aria2.resolver import Resolver
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.credentials import is_trusted, public_headers, public_link
+from ariacluster_node.system.credential_detection import is_trusted, public_headers, public_link
 
 log = structlog.get_logger()
 

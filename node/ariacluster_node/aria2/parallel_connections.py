@@ -14,7 +14,7 @@ from ariacluster.domain.task_validation import is_document
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.rpc import Call
-from ariacluster_node.system.credentials import has_token
+from ariacluster_node.system.credential_detection import has_token
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""

@@ -32,7 +32,7 @@ from ariacluster_node.aria2_rpc.tell_status import (
 from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
-from ariacluster_node.system.credentials import redact_url
+from ariacluster_node.system.credential_detection import redact_url
 
 VERSION = "1.37.0"
 """Reported until a node has reported its aria2."""

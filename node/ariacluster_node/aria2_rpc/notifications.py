@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster_node.api.responses import abort_connection
+from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.aria2_rpc.json_rpc import notification
 from ariacluster_node.aria2_rpc.task_lists import is_active
 from ariacluster_node.state.cluster_state import Change, ClusterState

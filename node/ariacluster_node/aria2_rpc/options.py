@@ -18,7 +18,7 @@ from ariacluster.messages import to_text
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.commands import Command, SetNodeLimits, UpdateSettings
 from ariacluster_node.state.replica import CHANGE_ATTEMPTS, Replica
-from ariacluster_node.system.credentials import display_option
+from ariacluster_node.system.credential_detection import display_option
 
 ROOT = "/downloads"
 """The download folder as shown to clients, the same on every node."""

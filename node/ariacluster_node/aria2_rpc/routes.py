@@ -10,7 +10,7 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.task import MAX_TEXT
 from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
 from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.aria2_rpc.bounded_response import Response, Syntax
@@ -50,7 +50,7 @@ async def post(request: web.Request) -> web.StreamResponse:
     body = await read_body(request, MAX_REQUEST_BYTES)
     response = _new_response(request, json_rpc.SYNTAX)
     status = await json_rpc.answer(response, body)
-    return await limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
+    return await client_limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
 
 
 @routes.get(JSON_RPC)
@@ -67,13 +67,13 @@ async def get(request: web.Request) -> web.StreamResponse:
     status = await json_rpc.answer(response, json_rpc.request_of(request.query))
     callback = request.query.get("jsoncallback", "")
     if not re.fullmatch(r"[\w$.]+", callback):
-        return await limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
+        return await client_limits.send_now(request, _respond(request, response.body, "application/json-rpc", status))
     response.body[:0] = callback.encode() + b"("
     response.body += b")"
     script = _respond(request, response.body, "text/javascript", status)
     if has_secret:
         script.headers["Cross-Origin-Resource-Policy"] = "cross-origin"
-    return await limits.send_now(request, script)
+    return await client_limits.send_now(request, script)
 
 
 @routes.options(JSON_RPC)
@@ -95,12 +95,12 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
         return web.Response(status=400)
     response = _new_response(request, xml_rpc.SYNTAX)
     await xml_rpc.answer(response, call)
-    return await limits.send_now(request, _respond(request, response.body, "text/xml"))
+    return await client_limits.send_now(request, _respond(request, response.body, "text/xml"))
 
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
     caller = Caller(client_of(request.remote), time.monotonic(), may_change)
-    return Response(request.app[METHODS], caller, syntax, partial(limits.take_body, request))
+    return Response(request.app[METHODS], caller, syntax, partial(client_limits.take_body, request))
 
 
 def _respond(request: web.Request, body: bytes | bytearray, content_type: str, status: int = 200) -> web.Response:
@@ -110,20 +110,20 @@ def _respond(request: web.Request, body: bytes | bytearray, content_type: str, s
 
 
 async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
-    with limits.stream_of(request):
+    with client_limits.stream_of(request):
         await socket.prepare(request)
         return await _answer_messages(request, socket)
 
 
 async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
     with request.app[NOTIFIER].listening(request, socket):
-        async for message in limits.messages(request, socket):
+        async for message in client_limits.messages(request, socket):
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 break
             response = _new_response(request, json_rpc.SYNTAX)
             await json_rpc.answer(response, message.data)
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
             del message, response  # otherwise an idle socket would keep them in memory
-            limits.release_body(request)
+            client_limits.release_body(request)
             await asyncio.sleep(0)  # aiohttp returns buffered messages without letting other work run
     return socket

@@ -22,7 +22,7 @@ from ariacluster.protocol.resources import LiveResource, LiveServer
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.options import ROOT, absolute_folder
 from ariacluster_node.aria2_rpc.task_lists import TaskLists, is_active
-from ariacluster_node.system.credentials import redact_tracker, redact_url
+from ariacluster_node.system.credential_detection import redact_tracker, redact_url
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.uploads import Documents
 

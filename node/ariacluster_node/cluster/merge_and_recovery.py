@@ -6,7 +6,7 @@ recovers a cluster that lost its majority (`recover`), as a new cluster; the oth
 
 1. The consensus of the old cluster is stopped, so its state doesn't change any more.
 2. The state is saved for the import, then the membership of the new cluster. This second write is the moment of the move.
-3. The consensus of the new cluster starts, and the saved tasks are proposed there (`state/merge.py`).
+3. The consensus of the new cluster starts, and the saved tasks are proposed there (`state/merge_rules.py`).
 
 After a crash, the node is in the old cluster before the second write, and continues with step 3 after it. The worker waits
 until the import is done, because its tasks aren't in the new state yet.
@@ -31,7 +31,7 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.merge import export_commands, without_history
+from ariacluster_node.state.merge_rules import export_commands, without_history
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.clock import Clock

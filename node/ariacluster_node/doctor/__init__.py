@@ -1,6 +1,6 @@
 """`ariacluster doctor`: find problems with this machine and its cluster, even when no node runs.
 
-Entry point: `checks.py` runs the checks in order, each with a time limit.
+Entry point: `runner.py` runs the checks in order, each with a time limit.
 
 Invariants:
 - An `inspect_…` function collects facts and changes nothing; a pure `evaluate_…` function turns them into findings.

@@ -11,13 +11,13 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, OutputFormat, program
 from ariacluster.cli.exit_codes import ExitCode
-from ariacluster.cli.framework import PROGRAM_NAME_VARIABLE, OutputFormat, program
 from ariacluster.cli.output import Output
-from ariacluster.cli.render import Icon, indent_wrapped
 from ariacluster.cli.safe_text import plain
-from ariacluster_node.doctor.checks import Doctor
+from ariacluster.cli.tables_and_bars import Icon, indent_wrapped
 from ariacluster_node.doctor.finding import Finding, has_problem
+from ariacluster_node.doctor.runner import Doctor
 from ariacluster_node.system import config, logs
 
 ICONS = {

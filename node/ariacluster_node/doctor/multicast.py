@@ -13,10 +13,10 @@ import msgspec
 from zeroconf import BadTypeInNameException, DNSAddress, DNSIncoming, DNSService, DNSText, ServiceInfo
 
 from ariacluster.domain.member import host_port
-from ariacluster_node.cluster.mdns import network_interfaces
+from ariacluster_node.cluster.mdns import address_choice
+from ariacluster_node.cluster.mdns.address_choice import Interface
 from ariacluster_node.cluster.mdns.discovery import query_all_nodes
-from ariacluster_node.cluster.mdns.network_interfaces import Interface
-from ariacluster_node.cluster.mdns.service_info import SERVICE, from_txt
+from ariacluster_node.cluster.mdns.records import SERVICE, from_txt
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.system.node_info import NodeInfo
 
@@ -76,7 +76,7 @@ async def listen(bind: str) -> MulticastResult:
     `bind` is the address that the API listens on.
     """
     try:
-        own_interfaces = network_interfaces.usable(bind, await asyncio.to_thread(network_interfaces.list_interfaces))
+        own_interfaces = address_choice.usable(bind, await asyncio.to_thread(address_choice.list_interfaces))
     except (OSError, ValueError) as error:
         return MulticastResult(error=str(error))
     return await _Listener(own_interfaces).listen()
@@ -173,7 +173,7 @@ def parse_announcements(
         except BadTypeInNameException:
             continue
         # None for a node that listens on loopback only: other machines can't use it.
-        api_address = network_interfaces.reachable(scoped, own_interfaces)
+        api_address = address_choice.reachable(scoped, own_interfaces)
         node = from_txt(record.name, dict(txt), record.port, api_address) if api_address else None
         if node is not None:
             announcements.append(Announcement(node=node, addresses=addresses, round=round, unicast=unicast))

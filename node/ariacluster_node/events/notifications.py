@@ -14,7 +14,7 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
-from ariacluster_node.events.notification_sender import NotificationSender, SendMessage
+from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
 from ariacluster_node.state.api_resources import event_message
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore

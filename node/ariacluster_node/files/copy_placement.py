@@ -14,7 +14,7 @@ from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import DropLocation, Remove
 from ariacluster_node.state.delivery_rules import ALL, targets
-from ariacluster_node.state.locations import holders_of, size_of, sources_of
+from ariacluster_node.state.file_locations import holders_of, size_of, sources_of
 
 MIN_FOLLOWED_BYTES = 8_000_000
 """Larger files are copied while they still download. The copy of a smaller one would mostly wait, and block a slot."""

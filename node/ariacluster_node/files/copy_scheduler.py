@@ -15,7 +15,7 @@ from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.commands import Command, DropLocation, Submit
-from ariacluster_node.state.locations import holders_of, size_of
+from ariacluster_node.state.file_locations import holders_of, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors

@@ -22,7 +22,7 @@ from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
 from ariacluster_node.cluster.peer_client import FileRange, PeerClient
 from ariacluster_node.files.task_files import FileContent, TaskFiles
-from ariacluster_node.state.locations import sources_of
+from ariacluster_node.state.file_locations import sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import COPY_FAILED, DISK_FULL, IO_ERROR
 from ariacluster_node.storage.incoming_copies import IncomingFolder

@@ -15,7 +15,7 @@ from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.files.zip_archive import FileToZip, zip_files
 from ariacluster_node.state.api_resources import offline_message
-from ariacluster_node.state.locations import holders_of, locations_of, result_at, sources_of
+from ariacluster_node.state.file_locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import PublishedFile
 from ariacluster_node.storage.published_files import BLOCK_BYTES, LocalFile, PublishedFiles

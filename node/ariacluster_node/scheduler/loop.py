@@ -7,7 +7,7 @@ from ariacluster.domain.task import TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.state import deadlines
+from ariacluster_node.state import deadline_correction
 from ariacluster_node.state.commands import Assign, Command, Move, Refusal, Release
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -70,7 +70,7 @@ class TaskScheduler:
         state = self._replica.state
         node_timeout = self._node_timeout if state.settings.node_timeout is None else state.settings.node_timeout
         now = self._clock.now()
-        if rewind := deadlines.check(state, now):
+        if rewind := deadline_correction.check(state, now):
             log.warning("time went back, correcting deadlines", seconds=(state.latest_at - now) // 1000)
             return [rewind]
         return decisions.decide(

@@ -19,10 +19,10 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
+from ariacluster_node.state.file_locations import result_at
 from ariacluster_node.state.history import Entry
-from ariacluster_node.state.locations import result_at
 from ariacluster_node.state.retry import LOCAL_SERVER
-from ariacluster_node.system import credentials
+from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
 
 DEFAULT_SETTINGS = ClusterSettings()
@@ -52,15 +52,15 @@ def task_resource(
     return TaskResource(
         **{name: getattr(task.spec, name) for name in _COPIED},
         id=task.id,
-        url=credentials.redact_url(task.spec.urls[0]) if task.spec.urls else "",
-        urls=[credentials.redact_url(url) for url in task.spec.urls],
+        url=credential_detection.redact_url(task.spec.urls[0]) if task.spec.urls else "",
+        urls=[credential_detection.redact_url(url) for url in task.spec.urls],
         name=name_of(task),
         status=task.state.value,
         priority=task.spec.priority.name.lower(),
         worker_id=node,
         worker_name=names.get(node, node) if node else None,
         aria2_gid=task.id,
-        options={key: credentials.display_option(key, value) for key, value in task.spec.options.items()},
+        options={key: credential_detection.display_option(key, value) for key, value in task.spec.options.items()},
         progress=100.0 if task.result is not None else min(100.0, round(100 * done / total, 2)) if total else 0.0,
         completed_bytes=done,
         total_bytes=total,
@@ -86,7 +86,7 @@ def task_resource(
         needs_link=_needs_link(task),
         info_hash=_info_hash(task),
         document=task.spec.document.kind if task.spec.document else None,
-        secrets=credentials.secret_fields(task.spec),
+        secrets=credential_detection.secret_fields(task.spec),
     )
 
 

@@ -12,7 +12,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import settings_hash
 from ariacluster.messages import message
-from ariacluster_node.state import deadlines, merge
+from ariacluster_node.state import deadline_correction, merge_rules
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Drain,
@@ -153,7 +153,7 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
     if command.cluster in state.merged_clusters:
         return None
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
-    settings = merge.combine_settings(state.settings, command.settings)
+    settings = merge_rules.combine_settings(state.settings, command.settings)
     if command.last_event is None:
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
         return _update_settings(state, UpdateSettings(settings), at)
@@ -177,14 +177,16 @@ def _import_usage(state: ClusterState, command: ImportUsage, _at: int) -> Outcom
 def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
     if command.imported.id in state.removed_ids:
         return Refusal("task_removed", message("refused.import_removed", id=command.imported.id))
-    if not merge.has_valid_counters(command.imported):
+    if not merge_rules.has_valid_counters(command.imported):
         return Refusal("invalid_input", message("refused.counters", id=command.imported.id))
     state.latest_at = max(state.latest_at, command.imported.updated_at)  # the other cluster had its own time
     known = state.tasks.get(command.imported.id)
     if known is None:
         state.put(msgspec.structs.replace(command.imported, seq=state.next_seq))
         state.next_seq += 1
-    elif (merged := msgspec.structs.replace(merge.resolve_conflict(known, command.imported), seq=known.seq)) != known:
+    elif (
+        merged := msgspec.structs.replace(merge_rules.resolve_conflict(known, command.imported), seq=known.seq)
+    ) != known:
         state.put(merged)
     return None
 
@@ -221,7 +223,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     SetNodeLimits: _set_node_limits,
     RecordLeader: _record_leader,
     RecordIncident: _record_incident,
-    RewindDeadlines: deadlines.rewind,
+    RewindDeadlines: deadline_correction.rewind,
     UpdateSettings: _update_settings,
     RecordUsage: _record_usage,
     MarkNotified: _mark_notified,

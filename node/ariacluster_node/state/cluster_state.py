@@ -83,7 +83,7 @@ class ClusterState:
         self.latest_submit_at = 0
         """Latest submission time (ms), so that queue positions don't go backwards when clocks of nodes differ a little."""
         self.latest_at = 0
-        """Latest time (ms) of any proposal, see `deadlines`."""
+        """Latest time (ms) of any proposal, see `deadline_correction`."""
         self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
         self.removed_ids: dict[str, str] = {}
         """Removed tasks. The value is the node that still has to delete the task's files, or empty."""

@@ -365,7 +365,7 @@ class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
 
 
 class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
-    """Import a task of another cluster with its history and its running attempt; see `merge`."""
+    """Import a task of another cluster with its history and its running attempt; see `merge_rules`."""
 
     imported: Task = msgspec.field(name="row")
 
@@ -424,7 +424,7 @@ class RecordIncident(msgspec.Struct, frozen=True, tag="record_incident"):
 
 
 class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
-    """Correct the deadlines that were set at a later time than that of this proposal; see `deadlines`.
+    """Correct the deadlines that were set at a later time than that of this proposal; see `deadline_correction`.
     `longest_delay_ms`: of the cluster's own retries."""
 
     longest_delay_ms: int

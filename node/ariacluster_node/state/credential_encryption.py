@@ -21,7 +21,7 @@ from ariacluster.domain.task_validation import validate_size
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.snapshot import Snapshot
-from ariacluster_node.system import credentials
+from ariacluster_node.system import credential_detection
 
 KEY_BYTES = 64
 """AES-256 twice: one half authenticates, the other encrypts."""
@@ -37,14 +37,14 @@ class CredentialStore:
 
     def encrypt(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec with encrypted secrets. Raises `InvalidInput` if it becomes too large or ambiguous."""
-        encrypted = credentials.map_secrets(spec, lambda secret: _encrypt_secret(self._own_key(), secret))
+        encrypted = credential_detection.map_secrets(spec, lambda secret: _encrypt_secret(self._own_key(), secret))
         if encrypted is not spec:
             check_stored(encrypted, spec)
         return encrypted
 
     def decrypt(self, spec: TaskSpec) -> TaskSpec:
         """Return the spec as it was submitted. Raises `InvalidInput` if a secret can't be decrypted."""
-        return credentials.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))
+        return credential_detection.map_secrets(spec, lambda secret: _decrypt_secret(self._own_key(), secret))
 
     def encrypt_url(self, url: str) -> str:
         """Encrypt all of a URL but its scheme."""
@@ -67,7 +67,7 @@ class CredentialStore:
                 return secret
 
         def convert_task(task: Task) -> Task:
-            spec = credentials.map_secrets(task.spec, convert)
+            spec = credential_detection.map_secrets(task.spec, convert)
             return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
 
         targets = (target.partition("://") for target in snapshot.settings.notify_targets)
@@ -95,14 +95,14 @@ def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
 
 
 def _encrypt_secret(key: bytes, secret: str) -> str:
-    return credentials.MARK + encrypt_text(key, secret)
+    return credential_detection.MARK + encrypt_text(key, secret)
 
 
 def _decrypt_secret(key: bytes, secret: str) -> str:
-    if not credentials.is_encrypted(secret):  # it was stored before it counted as a secret
+    if not credential_detection.is_encrypted(secret):  # it was stored before it counted as a secret
         return secret
     try:
-        return decrypt_text(key, secret.removeprefix(credentials.MARK))
+        return decrypt_text(key, secret.removeprefix(credential_detection.MARK))
     except Unavailable:
         raise InvalidInput("input.foreign_secret") from None
 

@@ -12,7 +12,7 @@ from ariacluster.messages import message
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import DropLocation, FilesDeleted, Outcome, Refusal, Remove, RevokeLinks, UseOrigin
 from ariacluster_node.state.delivery_rules import targets
-from ariacluster_node.state.locations import holders_of, locations_of, sources_of, with_locations
+from ariacluster_node.state.file_locations import holders_of, locations_of, sources_of, with_locations
 
 MAX_SOURCES = 8
 """Tasks with the same link that are considered as a source. There may be thousands."""

@@ -23,7 +23,7 @@ MAX_DUE_PER_WALK = 1_000
 thousand tasks may be scheduled for the same time."""
 
 MAX_POSITION = 2**52
-"""Limit of queue positions: it leaves room for the head starts of priorities, see `merge`."""
+"""Limit of queue positions: it leaves room for the head starts of priorities, see `merge_rules`."""
 
 _MIN_STEP = 4 * 1024 * 1024
 """Smallest step, in bytes, to which the required disk space is rounded up."""

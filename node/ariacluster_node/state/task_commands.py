@@ -39,10 +39,10 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.file_commands import add_location, original_of, source_for, without_files
-from ariacluster_node.state.locations import holders_of, size_of
+from ariacluster_node.state.file_locations import holders_of, size_of
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
-from ariacluster_node.system import credentials
+from ariacluster_node.system import credential_detection
 
 MAX_TASKS = 250_000
 """Limit of tasks, because every node keeps all of them in memory: about 2 KB each."""
@@ -245,7 +245,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
         return Refusal("conflict", "file_error.copy_fixed")
     if command.expected_hash not in (0, spec_hash(task.spec)):
         return Refusal("conflict", message("refused.edited", id=command.task))
-    spec = msgspec.structs.replace(credentials.with_links(task.spec, command.urls), document=None)
+    spec = msgspec.structs.replace(credential_detection.with_links(task.spec, command.urls), document=None)
     if command.headers is not None:
         spec = msgspec.structs.replace(spec, headers=command.headers)
     # The validator belongs to the old links. The user claims that the file is the same.

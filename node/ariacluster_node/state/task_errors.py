@@ -16,7 +16,7 @@ from ariacluster.messages import shorten
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Assign, Command, Fail, Outcome, RecordIncident
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.credentials import redact_message
+from ariacluster_node.system.credential_detection import redact_message
 
 log = structlog.get_logger()
 

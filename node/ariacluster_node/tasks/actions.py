@@ -19,7 +19,7 @@ from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import location_resource, offline_message, task_resource
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Submit
-from ariacluster_node.state.locations import holders_of, locations_of, size_of, stored_bytes
+from ariacluster_node.state.file_locations import holders_of, locations_of, size_of, stored_bytes
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock

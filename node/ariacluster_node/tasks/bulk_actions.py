@@ -14,7 +14,7 @@ from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry
-from ariacluster_node.state.locations import stored_bytes
+from ariacluster_node.state.file_locations import stored_bytes
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.query import TaskQuery

@@ -12,7 +12,7 @@ from ariacluster.protocol.routes import MAX_LIVE_FILES
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.system.credentials import redact_url
+from ariacluster_node.system.credential_detection import redact_url
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.uploads import Documents
 

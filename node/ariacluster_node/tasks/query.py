@@ -28,11 +28,11 @@ from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.state.cluster_state import Change
-from ariacluster_node.state.locations import locations_of
+from ariacluster_node.state.file_locations import locations_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.credentials import redact_url
+from ariacluster_node.system.credential_detection import redact_url
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
 

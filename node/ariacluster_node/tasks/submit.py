@@ -40,7 +40,7 @@ from ariacluster_node.state.delivery_rules import check_target
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
-from ariacluster_node.system.credentials import check_inherited, with_links
+from ariacluster_node.system.credential_detection import check_inherited, with_links
 from ariacluster_node.system.response_budget import ResponseBudget
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.uploads import Documents

@@ -23,7 +23,7 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread, holding_thread_slot
-from ariacluster_node.system.credentials import redact_tracker, redact_url
+from ariacluster_node.system.credential_detection import redact_tracker, redact_url
 
 log = structlog.get_logger()
 

@@ -1,6 +1,6 @@
 """Run the tasks that are assigned to this node, and report their progress and results.
 
-Entry point: `worker.py` runs the rounds, `reconcile.py` plans one, and `actions.py` carries it out.
+Entry point: `worker.py` runs the rounds, `reconcile.py` plans one, and `plan_execution.py` carries it out.
 
 Invariants:
 - Each task from the log is validated like a new one before it starts.

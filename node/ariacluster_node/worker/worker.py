@@ -27,9 +27,9 @@ from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.worker import attempt_results, reconcile
-from ariacluster_node.worker.actions import ActionRunner, PlanResult
 from ariacluster_node.worker.completion import CompletionRate
 from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.plan_execution import ActionRunner, PlanResult
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,

@@ -9,7 +9,7 @@ from aiohttp.test_utils import make_mocked_request
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
 from ariacluster.protocol.quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.api.limits import BODIES
+from ariacluster_node.api.client_limits import BODIES
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import error_response, json_response
 

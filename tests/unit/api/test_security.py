@@ -10,8 +10,8 @@ import pytest
 
 from ariacluster.domain.member import Member
 from ariacluster.protocol import host_check
-from ariacluster_node.api import limits, request_parsing
-from ariacluster_node.api.limits import ConnectionLimiter, running_server
+from ariacluster_node.api import client_limits, request_parsing
+from ariacluster_node.api.client_limits import ConnectionLimiter, running_server
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.state.commands import Register
 from tests.support.fake_site import FakeSite, until
@@ -190,7 +190,7 @@ async def test_every_response_has_security_headers(api: ApiClient) -> None:
 
 
 async def test_silent_connections_are_evicted_for_new_requests(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_SILENT_CONNECTIONS", 3)
+    monkeypatch.setattr(client_limits, "MAX_SILENT_CONNECTIONS", 3)
     async with served(site) as api:
         slow = [await api.line() for _ in range(5)]
         for line in slow:
@@ -203,7 +203,7 @@ async def test_silent_connections_are_evicted_for_new_requests(site: FakeSite, m
 
 
 async def test_idle_connections_are_evicted(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CONNECTIONS", 3)
+    monkeypatch.setattr(client_limits, "MAX_CONNECTIONS", 3)
     async with served(site) as api:
         for _ in range(6):
             assert (await api.ask({"Host": "nas"}))[0] == 200
@@ -213,8 +213,8 @@ async def test_idle_connections_are_evicted(site: FakeSite, monkeypatch: pytest.
 async def test_one_client_cannot_use_all_connections_and_streams(
     site: FakeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "MAX_CLIENT_CONNECTIONS", 4)
-    monkeypatch.setattr(limits, "MAX_STREAMS", 2)
+    monkeypatch.setattr(client_limits, "MAX_CLIENT_CONNECTIONS", 4)
+    monkeypatch.setattr(client_limits, "MAX_STREAMS", 2)
     async with served(site) as api:
         assert [(await api.ask({"Host": "nas"}, path="/events"))[0] for _ in range(3)] == [200, 200, 503]
         await api.line()
@@ -225,22 +225,22 @@ async def test_one_client_cannot_use_all_connections_and_streams(
 
 
 async def test_unused_connections_make_room_for_their_client(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CLIENT_CONNECTIONS", 2)
-    monkeypatch.setattr(limits, "UNUSED_S", 0.0)
+    monkeypatch.setattr(client_limits, "MAX_CLIENT_CONNECTIONS", 2)
+    monkeypatch.setattr(client_limits, "UNUSED_S", 0.0)
     async with served(site) as api:
         assert [(await api.ask({"Host": "nas"}))[0] for _ in range(4)] == [200] * 4
         assert api.gate.connections == 2
 
 
 async def test_full_node_takes_a_connection_from_the_greediest(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CONNECTIONS", 2)
+    monkeypatch.setattr(client_limits, "MAX_CONNECTIONS", 2)
     async with served(site) as api:
         assert [(await api.ask({"Host": "nas"}, path="/events"))[0] for _ in range(3)] == [200] * 3
         assert api.gate.connections == 2
 
 
 async def test_memory_for_bodies_is_shared(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CLIENT_BODY_BYTES", 1_000)
+    monkeypatch.setattr(client_limits, "MAX_CLIENT_BODY_BYTES", 1_000)
     headers = {"Host": "nas", "Content-Type": "application/json"}
     async with served(site) as api:
         for length, status in ((900, 400), (900, 400), (1_100, 503), (900, 400)):
@@ -250,8 +250,8 @@ async def test_memory_for_bodies_is_shared(site: FakeSite, monkeypatch: pytest.M
 async def test_client_that_never_finishes_its_headers_is_disconnected(
     site: FakeSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REQUEST_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(limits, "SWEEP_INTERVAL_S", 0.02)
+    monkeypatch.setattr(client_limits, "REQUEST_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(client_limits, "SWEEP_INTERVAL_S", 0.02)
     async with served(site) as api:
         line = await api.line()
         await line.send("GET /livez HTTP/1.1\r\nX: ")
@@ -260,8 +260,8 @@ async def test_client_that_never_finishes_its_headers_is_disconnected(
 
 
 async def test_client_that_does_not_read_is_disconnected(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "WRITE_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(limits, "SWEEP_INTERVAL_S", 0.02)
+    monkeypatch.setattr(client_limits, "WRITE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(client_limits, "SWEEP_INTERVAL_S", 0.02)
     monkeypatch.setattr(site.nodes["m"].cluster_status, "cluster", lambda: "x" * 20_000_000)
     async with served(site) as api:
         line = await api.line()

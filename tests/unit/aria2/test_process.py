@@ -25,8 +25,8 @@ from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
+from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.aria2.resolver import Resolver
-from ariacluster_node.aria2.supervisor import SupervisorTimings
 from tests.support import torrent
 from tests.support.origin import Origin, serving
 from tests.support.processes import until

@@ -6,8 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from ariacluster.domain.errors import StartFailed, Unavailable
-from ariacluster_node.aria2.process import Aria2Process
-from ariacluster_node.aria2.supervisor import Aria2Supervisor, Backoff, SupervisorTimings
+from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, Backoff, SupervisorTimings
 from tests.support.processes import until
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.quotas import client_of
-from ariacluster_node.api import limits
+from ariacluster_node.api import client_limits
 from ariacluster_node.aria2_rpc import bounded_response, secret
 from ariacluster_node.aria2_rpc.errors import RpcError
 from tests.support.fake_site import FakeSite, site_with_tasks
@@ -81,7 +81,7 @@ async def test_request_changes_all_tasks_only_a_few_times(site: FakeSite) -> Non
 
 
 async def test_responses_count_against_the_share_of_a_client(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CLIENT_BODY_BYTES", 10_000)
+    monkeypatch.setattr(client_limits, "MAX_CLIENT_BODY_BYTES", 10_000)
     async with served(site) as rpc, rpc.session.ws_connect(f"{rpc.url}/jsonrpc") as socket:
         for count, kind in ((15, "result"), (15, "result"), (100, "error"), (15, "result")):
             await socket.send_json({"id": 1, "method": "aria2.tellWaiting", "params": [0, count]})

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from rich.cells import cell_len
 
 from ariacluster.cli.output import Output
-from ariacluster.cli.render import Cell, Column, table
 from ariacluster.cli.safe_text import elide, json_safe, plain
+from ariacluster.cli.tables_and_bars import Cell, Column, table
 
 JOINERS = "\u200c\u200d"
 ANY_TEXT = st.text(st.characters(), max_size=60)

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from ariacluster.cli.render import sparkline
 from ariacluster.cli.status_watch import DashboardState, draw, load_dashboard, tree
+from ariacluster.cli.tables_and_bars import sparkline
 from ariacluster.cli.task_list_watch import TaskListState
 from ariacluster.cli.task_list_watch import draw as draw_list
 from ariacluster.cli.task_view import SHADES, piece_map

@@ -38,7 +38,7 @@ from ariacluster_node.state.commands import (
     Undrain,
     UpdateSettings,
 )
-from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks

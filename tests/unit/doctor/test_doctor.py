@@ -18,13 +18,12 @@ from ariacluster.cli.main import main
 from ariacluster.domain.settings import MIN_FREE
 from ariacluster.protocol.resources import NamedId
 from ariacluster_node.cluster.data_folder import DataFolder
-from ariacluster_node.cluster.mdns.network_interfaces import Interface
-from ariacluster_node.cluster.mdns.service_info import SERVICE, entry_name, host, to_txt
-from ariacluster_node.doctor import __main__, checks, local, multicast, nodes
+from ariacluster_node.cluster.mdns.address_choice import Interface
+from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
+from ariacluster_node.doctor import __main__, multicast, other_nodes, runner, this_machine
 from ariacluster_node.doctor.finding import Finding, has_problem, join_names
-from ariacluster_node.doctor.local import Aria2, DataFolderInfo, DownloadFolder, Folder, Lock, Port
 from ariacluster_node.doctor.multicast import Announcement, MulticastResult, SendResult, parse_announcements
-from ariacluster_node.doctor.nodes import (
+from ariacluster_node.doctor.other_nodes import (
     REFUSED,
     ClusterFields,
     KnownNode,
@@ -34,6 +33,7 @@ from ariacluster_node.doctor.nodes import (
     StatusFields,
     measure_clock_offset,
 )
+from ariacluster_node.doctor.this_machine import Aria2, DataFolderInfo, DownloadFolder, Folder, Lock, Port
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.node_info import Membership, NodeInfo
@@ -62,10 +62,10 @@ def assert_finding(findings: list[Finding], state: str, *texts: str) -> None:
 
 
 def test_invalid_settings_are_a_problem_and_other_checks_continue() -> None:
-    settings, finding = checks.load_settings({"port": 9100}, None, {"ARIACLUSTER_PROT": "1"})
+    settings, finding = runner.load_settings({"port": 9100}, None, {"ARIACLUSTER_PROT": "1"})
     assert settings.port == 9100
     assert_finding([finding], "problem", "ARIACLUSTER_PROT", "Did you mean 'port'?")
-    settings, finding = checks.load_settings({"port": -1}, None, {})
+    settings, finding = runner.load_settings({"port": -1}, None, {})
     assert settings.port >= 8000, "the node would use the next free port"
     assert_finding([finding], "problem", "port")
 
@@ -73,7 +73,7 @@ def test_invalid_settings_are_a_problem_and_other_checks_continue() -> None:
 def test_settings_finding_names_the_sources(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('cluster = "lab"\n')
-    settings, finding = checks.load_settings({"port": 9100}, file, {"ARIACLUSTER_SLOTS": "3", "ARIACLUSTER_URL": "x"})
+    settings, finding = runner.load_settings({"port": 9100}, file, {"ARIACLUSTER_SLOTS": "3", "ARIACLUSTER_URL": "x"})
     assert (settings.cluster, settings.slots, finding.state) == ("lab", 3, "ok")
     for text in (str(file), "(ARIACLUSTER_SLOTS)", "the command line"):
         assert text in finding.message
@@ -100,20 +100,20 @@ def data_folder(folder: dict[str, Any] | None = None, **fields: Any) -> DataFold
     ],
 )
 def test_unusable_data_folder_is_reported(data: DataFolderInfo, state: str, texts: list[str]) -> None:
-    assert_finding(local.evaluate_data(data, "default"), state, *texts)
+    assert_finding(this_machine.evaluate_data(data, "default"), state, *texts)
 
 
 def test_data_folder_in_use_names_the_process_and_hides_the_key() -> None:
-    [finding] = local.evaluate_data(data_folder(membership=MEMBERSHIP, lock=Lock(4711)), "home")
+    [finding] = this_machine.evaluate_data(data_folder(membership=MEMBERSHIP, lock=Lock(4711)), "home")
     assert finding.state == "ok" and "'home'" in finding.message and "pid 4711" in finding.message
     assert "aa" not in finding.message.replace("data", "")
 
 
 async def test_inspecting_a_data_folder_creates_nothing(tmp_path: Path) -> None:
-    data = await local.inspect_data(tmp_path / "none" / "data")
+    data = await this_machine.inspect_data(tmp_path / "none" / "data")
     assert not data.folder.exists and data.folder.writable and data.lock is None
     (tmp_path / "data").mkdir()
-    data = await local.inspect_data(tmp_path / "data")
+    data = await this_machine.inspect_data(tmp_path / "data")
     assert data.folder.exists and data.node_id == ""
     assert sorted(tmp_path.rglob("*")) == [tmp_path / "data"]
 
@@ -123,13 +123,13 @@ async def test_inspecting_a_locked_data_folder_keeps_the_lock(tmp_path: Path) ->
     await state.lock()
     node_id = await state.identity()
     await state.save_membership(MEMBERSHIP)
-    data = await local.inspect_data(tmp_path)
+    data = await this_machine.inspect_data(tmp_path)
     assert (data.lock, data.node_id, data.membership) == (Lock(os.getpid()), node_id, MEMBERSHIP)
-    assert (await local.inspect_data(tmp_path)).lock == Lock(os.getpid())
+    assert (await this_machine.inspect_data(tmp_path)).lock == Lock(os.getpid())
     await state.unlock()
-    assert (await local.inspect_data(tmp_path)).lock is None
+    assert (await this_machine.inspect_data(tmp_path)).lock is None
     await state.record_log(MEMBERSHIP.cluster_id)
-    assert "log of this node" in (await local.inspect_data(tmp_path)).damage
+    assert "log of this node" in (await this_machine.inspect_data(tmp_path)).damage
 
 
 @pytest.mark.parametrize(
@@ -142,27 +142,27 @@ async def test_inspecting_a_locked_data_folder_keeps_the_lock(tmp_path: Path) ->
 )
 def test_unusable_download_folder_is_reported(free: int, same_disk: bool, state: str, texts: list[str]) -> None:
     downloads = DownloadFolder(folder=Folder(path=FOLDER, exists=True, free=free), same_disk=same_disk)
-    assert_finding(local.evaluate_downloads(downloads, ""), state, *texts)
+    assert_finding(this_machine.evaluate_downloads(downloads, ""), state, *texts)
 
 
 async def test_download_folder_is_inspected_before_it_exists(tmp_path: Path) -> None:
-    downloads = await local.inspect_downloads(tmp_path / "new", tmp_path / "data")
+    downloads = await this_machine.inspect_downloads(tmp_path / "new", tmp_path / "data")
     assert not downloads.folder.exists and downloads.folder.free > 0 and downloads.same_disk
-    assert [finding.state for finding in local.evaluate_downloads(downloads, "")] != ["problem"]
+    assert [finding.state for finding in this_machine.evaluate_downloads(downloads, "")] != ["problem"]
     (tmp_path / ".ariacluster").symlink_to("/")
-    assert not (await local.inspect_downloads(tmp_path, tmp_path / "data")).same_disk
+    assert not (await this_machine.inspect_downloads(tmp_path, tmp_path / "data")).same_disk
     (tmp_path / "file").write_text("")
-    assert not (await local.inspect_downloads(tmp_path / "file" / "below", tmp_path / "data")).folder.is_folder
+    assert not (await this_machine.inspect_downloads(tmp_path / "file" / "below", tmp_path / "data")).folder.is_folder
 
 
 async def test_download_folder_on_an_unmounted_disk_is_a_problem(tmp_path: Path) -> None:
     root, data = tmp_path / "downloads", tmp_path / "data"
     data.mkdir()
     assert await LocalDownloadStorage(root, "a" * 16, data / "download-folder.json").problem() == ""
-    assert not (await local.inspect_downloads(root, data)).replaced
+    assert not (await this_machine.inspect_downloads(root, data)).replaced
     root.rename(tmp_path / "away")
-    downloads = await local.inspect_downloads(root, data)
-    assert_finding(local.evaluate_downloads(downloads, ""), "problem", str(root), "download-folder.json")
+    downloads = await this_machine.inspect_downloads(root, data)
+    assert_finding(this_machine.evaluate_downloads(downloads, ""), "problem", str(root), "download-folder.json")
     assert not root.exists()
 
 
@@ -173,9 +173,9 @@ async def test_abandoned_partial_downloads_are_reported(tmp_path: Path) -> None:
         data.mkdir(parents=True)
         changed = time.time() - days * 86400
         os.utime(data, (changed, changed))
-    downloads = await local.inspect_downloads(tmp_path, tmp_path / "data")
+    downloads = await this_machine.inspect_downloads(tmp_path, tmp_path / "data")
     folder = msgspec.structs.replace(downloads.folder, free=9 * GB)
-    findings = local.evaluate_downloads(msgspec.structs.replace(downloads, folder=folder), "c" * 16)
+    findings = this_machine.evaluate_downloads(msgspec.structs.replace(downloads, folder=folder), "c" * 16)
     assert_finding(findings[1:], "warning", "a" * 16, "Delete this folder")
 
 
@@ -186,11 +186,11 @@ FEATURES = ("Async DNS", "BitTorrent", "HTTPS", "Metalink")
 
 def test_features_are_parsed_from_the_version_output() -> None:
     output = "aria2 version 1.37.0\nEnabled Features: Async DNS, BitTorrent, HTTPS, Metalink\nHash: x"
-    assert local.parse_features(output) == FEATURES
+    assert this_machine.parse_features(output) == FEATURES
 
 
 def test_aria2c_with_all_features_is_ok() -> None:
-    assert local.evaluate_aria2(Aria2(version="1.37.0", features=FEATURES))[0].state == "ok"
+    assert this_machine.evaluate_aria2(Aria2(version="1.37.0", features=FEATURES))[0].state == "ok"
 
 
 @pytest.mark.parametrize(
@@ -202,14 +202,14 @@ def test_aria2c_with_all_features_is_ok() -> None:
     ],
 )
 def test_unsuitable_aria2c_is_reported(aria2: Aria2, state: str, texts: list[str]) -> None:
-    assert_finding(local.evaluate_aria2(aria2), state, *texts)
+    assert_finding(this_machine.evaluate_aria2(aria2), state, *texts)
 
 
 async def test_version_of_a_configured_aria2c_is_checked(tmp_path: Path) -> None:
     program = tmp_path / "aria2c"
     program.write_text("#!/bin/sh\necho aria2 version 1.20\n")
     program.chmod(0o755)
-    assert_finding(local.evaluate_aria2(await local.inspect_aria2(program)), "problem", str(program))
+    assert_finding(this_machine.evaluate_aria2(await this_machine.inspect_aria2(program)), "problem", str(program))
 
 
 # -- ports
@@ -223,52 +223,56 @@ def in_use(port: Port, pid: int | None = None, program: str = "") -> Port:
 
 
 def test_free_ports_are_ok() -> None:
-    assert [finding.state for finding in local.evaluate_ports([API, RAFT], data_folder(), None)] == ["ok", "ok"]
+    assert [finding.state for finding in this_machine.evaluate_ports([API, RAFT], data_folder(), None)] == ["ok", "ok"]
 
 
 @pytest.mark.parametrize("pid", [7, None])
 def test_ports_of_the_running_node_are_ok(pid: int | None) -> None:
-    findings = local.evaluate_ports([in_use(API, pid), in_use(RAFT, pid)], data_folder(lock=Lock(7), node_id=ME), ME)
+    findings = this_machine.evaluate_ports(
+        [in_use(API, pid), in_use(RAFT, pid)], data_folder(lock=Lock(7), node_id=ME), ME
+    )
     assert [finding.state for finding in findings] == ["ok", "ok"], findings
     assert "used by the running node" in findings[1].message
 
 
 def test_port_used_by_another_program_is_a_problem() -> None:
     nginx = [in_use(API, 99, "nginx"), RAFT]
-    assert_finding(local.evaluate_ports(nginx, data_folder(), None), "problem", "8000", "nginx (pid 99)", "--port")
+    assert_finding(
+        this_machine.evaluate_ports(nginx, data_folder(), None), "problem", "8000", "nginx (pid 99)", "--port"
+    )
     unknown = [API, in_use(RAFT)]
     assert_finding(
-        local.evaluate_ports(unknown, data_folder(), None), "problem", "8001", "another program", "--peer-port"
+        this_machine.evaluate_ports(unknown, data_folder(), None), "problem", "8001", "another program", "--peer-port"
     )
 
 
 def test_ports_used_by_another_node_on_this_machine_are_a_warning() -> None:
-    findings = local.evaluate_ports([in_use(API, 7), in_use(RAFT, 7)], data_folder(), NAS)
+    findings = this_machine.evaluate_ports([in_use(API, 7), in_use(RAFT, 7)], data_folder(), NAS)
     assert [finding.state for finding in findings] == ["warning", "warning"]
     assert "another data folder" in findings[0].message
 
 
 def test_running_node_that_does_not_answer_is_a_warning() -> None:
     data = data_folder(lock=Lock(7), node_id=ME)
-    assert_finding(local.evaluate_ports([API, RAFT], data, None), "warning", "pid 7", "--port")
+    assert_finding(this_machine.evaluate_ports([API, RAFT], data, None), "warning", "pid 7", "--port")
 
 
 def test_running_node_with_a_copy_of_the_data_folder_is_a_problem() -> None:
-    findings = local.evaluate_ports([in_use(API), in_use(RAFT)], data_folder(node_id=ME), ME)
+    findings = this_machine.evaluate_ports([in_use(API), in_use(RAFT)], data_folder(node_id=ME), ME)
     assert_finding(findings, "problem", "One is a copy")
 
 
 async def test_inspecting_ports_finds_the_listener(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         number = server.getsockname()[1]
-        [api, _] = await local.inspect_ports(Settings(bind="127.0.0.1", port=number, peer_port=1))
+        [api, _] = await this_machine.inspect_ports(Settings(bind="127.0.0.1", port=number, peer_port=1))
     assert api.in_use and api.pid == os.getpid() and api.program
 
 
 async def test_address_of_another_machine_is_a_problem() -> None:
-    [api, _] = await local.inspect_ports(Settings(bind="192.0.2.77", port=8000))
+    [api, _] = await this_machine.inspect_ports(Settings(bind="192.0.2.77", port=8000))
     assert not api.in_use and "192.0.2.77" in api.error
-    assert_finding(local.evaluate_ports([api, RAFT], data_folder(), None), "problem", "--bind")
+    assert_finding(this_machine.evaluate_ports([api, RAFT], data_folder(), None), "problem", "--bind")
 
 
 # -- multicast
@@ -413,13 +417,13 @@ def test_known_nodes_are_merged_from_all_sources() -> None:
         MemberFields(id=NAS, name="nas", address="10.0.0.9", port=8000, status="online"),
         MemberFields(id=ATTIC, name="attic", address="10.0.0.3", port=8000, status="offline"),
     ]
-    known = nodes.known_nodes(ME, [node_info()], members, MEMBERSHIP, ["10.0.0.2:8000", "vpn:8000"])
+    known = other_nodes.known_nodes(ME, [node_info()], members, MEMBERSHIP, ["10.0.0.2:8000", "vpn:8000"])
     assert [(node.name, node.api_address, node.raft_address, node.expected_online) for node in known] == [
         ("attic", "10.0.0.3:8000", None, False),
         ("nas", "10.0.0.2:8000", "10.0.0.2:8001", True),
         ("vpn:8000", "vpn:8000", None, True),
     ]
-    [saved] = nodes.known_nodes(ME, [], [], MEMBERSHIP, [])
+    [saved] = other_nodes.known_nodes(ME, [], [], MEMBERSHIP, [])
     assert (saved.api_address, saved.expected_online) == ("10.0.0.2:8000", False)
 
 
@@ -433,24 +437,26 @@ def test_known_nodes_are_merged_from_all_sources() -> None:
 )
 def test_unreachable_node_is_reported(online: bool, api_error: str, state: str, texts: list[str]) -> None:
     probe = ProbeResult(node=known_node(online), api_error=api_error)
-    assert_finding(nodes.evaluate_reachability([probe]), state, *texts)
+    assert_finding(other_nodes.evaluate_reachability([probe]), state, *texts)
 
 
 def test_unreachable_consensus_port_is_a_problem() -> None:
     probe = ProbeResult(node=known_node(), response=node_response(), raft_error=REFUSED)
-    assert_finding(nodes.evaluate_reachability([probe]), "problem", "10.0.0.2:8001 refuses", "TCP port 8001")
+    assert_finding(other_nodes.evaluate_reachability([probe]), "problem", "10.0.0.2:8001 refuses", "TCP port 8001")
 
 
 def test_reachable_nodes_are_listed() -> None:
-    [finding] = nodes.evaluate_reachability([ProbeResult(node=known_node(), response=node_response())])
+    [finding] = other_nodes.evaluate_reachability([ProbeResult(node=known_node(), response=node_response())])
     assert (finding.state, finding.message) == ("ok", "Reached: nas.")
 
 
 def test_different_versions_are_a_warning() -> None:
-    findings = nodes.evaluate_versions({"nas": "0.0.1", "attic": __version__}, None)
+    findings = other_nodes.evaluate_versions({"nas": "0.0.1", "attic": __version__}, None)
     assert_finding(findings, "warning", "nas 0.0.1", "Update the older")
-    assert_finding(nodes.evaluate_versions({"nas": "0.0.1"}, "0.0.1"), "warning", "is installed", "Restart the node")
-    assert nodes.evaluate_versions({"nas": __version__}, __version__)[0].state == "ok"
+    assert_finding(
+        other_nodes.evaluate_versions({"nas": "0.0.1"}, "0.0.1"), "warning", "is installed", "Restart the node"
+    )
+    assert other_nodes.evaluate_versions({"nas": __version__}, __version__)[0].state == "ok"
 
 
 @pytest.mark.parametrize(
@@ -463,12 +469,12 @@ def test_different_versions_are_a_warning() -> None:
     ],
 )
 def test_wrong_clock_is_a_warning(offsets: dict[str, float], text: str) -> None:
-    assert_finding(nodes.evaluate_clocks(offsets), "warning", text, "set-ntp")
+    assert_finding(other_nodes.evaluate_clocks(offsets), "warning", text, "set-ntp")
 
 
 def test_small_clock_offsets_are_ok() -> None:
-    assert [finding.state for finding in nodes.evaluate_clocks({"nas": 1.4, "attic": -0.5})] == ["ok"]
-    assert nodes.evaluate_clocks({}) == []
+    assert [finding.state for finding in other_nodes.evaluate_clocks({"nas": 1.4, "attic": -0.5})] == ["ok"]
+    assert other_nodes.evaluate_clocks({}) == []
 
 
 def test_clock_offset_is_measured_from_the_date_header() -> None:
@@ -495,7 +501,7 @@ def status(problems: list[str] | None = None, **fields: Any) -> StatusFields:
 
 
 def test_healthy_cluster_is_ok() -> None:
-    [finding] = nodes.evaluate_cluster(status())
+    [finding] = other_nodes.evaluate_cluster(status())
     assert (finding.state, finding.message) == ("ok", "'home': nas leads 3 nodes. All voters are online.")
 
 
@@ -509,16 +515,16 @@ def test_healthy_cluster_is_ok() -> None:
     ],
 )
 def test_unhealthy_cluster_is_reported(fields: dict[str, Any], state: str, texts: list[str]) -> None:
-    assert_finding(nodes.evaluate_cluster(status(**fields)), state, *texts)
+    assert_finding(other_nodes.evaluate_cluster(status(**fields)), state, *texts)
 
 
 def test_problems_reported_by_the_node_are_listed() -> None:
-    findings = nodes.evaluate_cluster(status(["No quorum.", "Another cluster."], has_quorum=False))
+    findings = other_nodes.evaluate_cluster(status(["No quorum.", "Another cluster."], has_quorum=False))
     assert [(finding.state, finding.message) for finding in findings] == [
         ("problem", "No quorum."),
         ("warning", "Another cluster."),
     ]
-    findings = nodes.evaluate_cluster(status(["Another cluster."]))
+    findings = other_nodes.evaluate_cluster(status(["Another cluster."]))
     assert [finding.state for finding in findings] == ["ok", "warning"]
 
 
@@ -559,10 +565,10 @@ async def test_failing_or_hanging_check_does_not_stop_the_others(
     async def hang(*_: object) -> Any:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(local, "inspect_aria2", fail)
-    monkeypatch.setattr(local, "inspect_downloads", hang)
-    monkeypatch.setattr(checks, "CHECK_TIMEOUT_S", 0.2)
-    doctor = checks.Doctor({"bind": "127.0.0.1", "port": 1, "mdns": False, "data": str(tmp_path / "data")}, None)
+    monkeypatch.setattr(this_machine, "inspect_aria2", fail)
+    monkeypatch.setattr(this_machine, "inspect_downloads", hang)
+    monkeypatch.setattr(runner, "CHECK_TIMEOUT_S", 0.2)
+    doctor = runner.Doctor({"bind": "127.0.0.1", "port": 1, "mdns": False, "data": str(tmp_path / "data")}, None)
     findings = {finding.check: finding async for finding in doctor.findings()}
     assert doctor.timed_out
     assert "boom" in findings["aria2c"].message and "did not end" in findings["downloads"].message

@@ -62,7 +62,7 @@ from ariacluster_node.state.commands import (
     UseSpare,
     Withdraw,
 )
-from ariacluster_node.state.merge import export_commands
+from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import HANDLERS, MAX_REMEMBERED_PROPOSALS, TASK_HANDLERS, ApplyResult, apply
 from ariacluster_node.system.node_info import Membership

@@ -14,7 +14,7 @@ import pytest
 import structlog
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster_node import terminal
+from ariacluster_node import terminal_messages
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system import logs
 
@@ -194,6 +194,6 @@ def test_text_without_secrets_is_unchanged(known: str, monkeypatch: pytest.Monke
 
 def test_terminal_does_not_repeat_own_warnings_as_events(capsys: pytest.CaptureFixture[str]) -> None:
     crashes = [Entry(1, 1000, Kind.NODE_ARIA2_CRASHED, node=name, node_name=name) for name in ("pi", "nas")]
-    terminal.print_events(crashes, "pi")
+    terminal_messages.print_events(crashes, "pi")
     [line] = capsys.readouterr().err.splitlines()
     assert "nas" in line

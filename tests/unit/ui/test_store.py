@@ -13,7 +13,7 @@ from ariacluster.client.events import Disconnected
 from ariacluster.protocol import events, routes
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
-from ariacluster_node.api.limits import MAX_CONCURRENT_BATCHES
+from ariacluster_node.api.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
 from tests.support.demo_world import World

@@ -17,8 +17,8 @@ from zeroconf import (
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.cluster.mdns import network_interfaces
-from ariacluster_node.cluster.mdns.service_info import (
+from ariacluster_node.cluster.mdns import address_choice
+from ariacluster_node.cluster.mdns.records import (
     QUERY_INTERVAL_S,
     SERVICE,
     DuplicateIds,
@@ -103,7 +103,7 @@ class ZeroconfDiscovery:
     def __init__(self, bind: str) -> None:
         self._bind = bind
         self._own: NodeInfo | None = None
-        self._interfaces: list[network_interfaces.Interface] = []
+        self._interfaces: list[address_choice.Interface] = []
         self._zeroconf: AsyncZeroconf | None = None
         self._browser: AsyncServiceBrowser | None = None
         self._info: AsyncServiceInfo | None = None
@@ -172,9 +172,7 @@ class ZeroconfDiscovery:
         """Open the sockets if the network is up now, follow interface changes, and query silent nodes, or all of them."""
         async with self._changing:
             try:
-                interfaces = network_interfaces.usable(
-                    self._bind, await asyncio.to_thread(network_interfaces.list_interfaces)
-                )
+                interfaces = address_choice.usable(self._bind, await asyncio.to_thread(address_choice.list_interfaces))
                 if query_all and self._zeroconf:
                     self._recheck(self._zeroconf.zeroconf)
                 if self._zeroconf is None:
@@ -189,9 +187,9 @@ class ZeroconfDiscovery:
         for entry in list(self._entries):
             self._resolve(entry)
 
-    async def _open(self, interfaces: list[network_interfaces.Interface]) -> None:
+    async def _open(self, interfaces: list[address_choice.Interface]) -> None:
         self._require_any(interfaces)
-        self._zeroconf = AsyncZeroconf(interfaces=network_interfaces.sending_interfaces(interfaces))
+        self._zeroconf = AsyncZeroconf(interfaces=address_choice.sending_interfaces(interfaces))
         try:
             await self._zeroconf.zeroconf.async_wait_for_start()
             if not self._zeroconf.zeroconf.engine.senders:
@@ -205,12 +203,12 @@ class ZeroconfDiscovery:
         self._last_warning = ""
         log.info("listening for other nodes", addresses=[str(i.ip) for i in interfaces])
 
-    async def _follow(self, zeroconf: AsyncZeroconf, interfaces: list[network_interfaces.Interface]) -> None:
+    async def _follow(self, zeroconf: AsyncZeroconf, interfaces: list[address_choice.Interface]) -> None:
         """Switch to the current interfaces, and query for nodes on new links."""
         before, self._interfaces = self._interfaces, interfaces
         try:
             await self._announce()  # first, because zeroconf announces on a new interface at once
-            await zeroconf.async_update_interfaces(network_interfaces.sending_interfaces(interfaces))
+            await zeroconf.async_update_interfaces(address_choice.sending_interfaces(interfaces))
             self._require_any(interfaces)
             self._spawn(self._reannounce())
             await self._browse(zeroconf)
@@ -229,7 +227,7 @@ class ZeroconfDiscovery:
         async with self._changing:
             await self._announce()
 
-    def _require_any(self, interfaces: list[network_interfaces.Interface]) -> None:
+    def _require_any(self, interfaces: list[address_choice.Interface]) -> None:
         if not interfaces:
             raise OSError(f"no active interface supports multicast on {self._bind}")
 
@@ -347,7 +345,7 @@ class ZeroconfDiscovery:
             now = asyncio.get_running_loop().time()
             self._duplicate_ids.add_seen(self._own.node_id, info.port or 0, addresses, self._interfaces, now)
             return
-        address = network_interfaces.reachable(addresses, self._interfaces)
+        address = address_choice.reachable(addresses, self._interfaces)
         node = from_txt(info.name, info.properties, info.port, address) if address else None
         if node is None:
             log.debug("entry ignored", entry=info.name)

@@ -15,9 +15,9 @@ from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
 from ariacluster_node.cluster.mdns import discovery as module
 from ariacluster_node.cluster.mdns import discovery as sleep
-from ariacluster_node.cluster.mdns import service_info
+from ariacluster_node.cluster.mdns import records
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
-from ariacluster_node.cluster.mdns.service_info import SERVICE, entry_name, host, to_txt
+from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
 from ariacluster_node.system.node_info import NodeInfo
 from tests.support.fake_discovery import wait_until
 
@@ -146,7 +146,7 @@ async def test_killed_node_expires_and_can_return(monkeypatch: pytest.MonkeyPatc
 async def test_running_node_survives_record_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its records expire repeatedly, but it answers queries and stays listed."""
     monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 0.1)
-    monkeypatch.setattr("ariacluster_node.cluster.mdns.service_info.TTL_S", 1)
+    monkeypatch.setattr("ariacluster_node.cluster.mdns.records.TTL_S", 1)
     other = node()
     wanted = 0
     real = module.ZeroconfDiscovery._query
@@ -245,7 +245,7 @@ async def test_stop_is_quick_idempotent_and_leaves_nothing() -> None:
 
 
 async def test_silent_duplicate_expires(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_info, "_FORGET_AFTER_S", 0.2)
+    monkeypatch.setattr(records, "_FORGET_AFTER_S", 0.2)
     monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 0.1)
     own = node(8000)
     async with announced(own) as discovery:

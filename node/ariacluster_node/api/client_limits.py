@@ -341,3 +341,9 @@ class ConnectionLimiter:
         if (connection := self._connections.get(handler)) is not None:
             self.closed(handler)
             connection.abort()
+
+
+def abort_connection(request: web.Request) -> None:
+    """Drop the connection without flushing it or a closing handshake, which a stalled client would never read."""
+    if request.transport is not None:
+        request.transport.abort()

@@ -11,11 +11,11 @@ import msgspec
 
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import AriaClusterError, StartFailed, Unavailable
-from ariacluster_node.doctor import local, multicast, nodes
+from ariacluster_node.doctor import multicast, other_nodes, this_machine
 from ariacluster_node.doctor.finding import Finding, ok, problem, skipped, warning
-from ariacluster_node.doctor.local import DataFolderInfo, Folder
 from ariacluster_node.doctor.multicast import MulticastResult
-from ariacluster_node.doctor.nodes import NodeApi, NodeResponse, ProbeResult
+from ariacluster_node.doctor.other_nodes import NodeApi, NodeResponse, ProbeResult
+from ariacluster_node.doctor.this_machine import DataFolderInfo, Folder
 from ariacluster_node.system import config, listening_sockets
 from ariacluster_node.system.config import ENVIRONMENT, NOT_SETTINGS, Settings
 
@@ -100,16 +100,18 @@ class Doctor:
         api_address = f"{listening_sockets.local_hosts(settings.bind)[0]}:{settings.port}"
         async with NodeApi() as api:
             # All inspections start at once, because listening for multicast alone takes three seconds.
-            own_response = self._start(local.PORTS, _own_response(api, api_address), None)
+            own_response = self._start(this_machine.PORTS, _own_response(api, api_address), None)
             unknown = DataFolderInfo(folder=Folder(path=settings.data_folder))
-            data_task = self._start(local.DATA, local.inspect_data(settings.data_folder), unknown)
+            data_task = self._start(this_machine.DATA, this_machine.inspect_data(settings.data_folder), unknown)
             worker_task = asyncio.create_task(self._check_worker(data_task))
-            ports_task = self._start(local.PORTS, local.inspect_ports(settings), [])
+            ports_task = self._start(this_machine.PORTS, this_machine.inspect_ports(settings), [])
             multicast_task = asyncio.create_task(self._listen())
 
             on_progress("Checking this machine")
             data = await data_task
-            for finding in self._evaluate(local.DATA, lambda: local.evaluate_data(data, settings.cluster)):
+            for finding in self._evaluate(
+                this_machine.DATA, lambda: this_machine.evaluate_data(data, settings.cluster)
+            ):
                 yield finding
             for finding in await worker_task:
                 yield finding
@@ -127,22 +129,22 @@ class Doctor:
             on_progress("Asking the other nodes")
             for finding in await self._check_nodes(api, own, result):
                 yield finding
-        for finding in [*self._evaluate(nodes.CLUSTER, lambda: _evaluate_cluster(own)), *self._failures]:
+        for finding in [*self._evaluate(other_nodes.CLUSTER, lambda: _evaluate_cluster(own)), *self._failures]:
             yield finding
 
-    def _check_ports(self, own: _OwnNode, ports: list[local.Port]) -> list[Finding]:
+    def _check_ports(self, own: _OwnNode, ports: list[this_machine.Port]) -> list[Finding]:
         if not ports:  # the inspection has failed
             return []
-        return self._evaluate(local.PORTS, lambda: local.evaluate_ports(ports, own.data, own.running_id))
+        return self._evaluate(this_machine.PORTS, lambda: this_machine.evaluate_ports(ports, own.data, own.running_id))
 
     async def _check_nodes(self, api: NodeApi, own: _OwnNode, result: MulticastResult) -> list[Finding]:
         """Probe the other nodes of the cluster, from all sources that know some."""
-        members = await self._inspect(nodes.CHECK, api.members(own.api_address), []) if own.response else []
+        members = await self._inspect(other_nodes.CHECK, api.members(own.api_address), []) if own.response else []
         announced = multicast.other_nodes(result.announcements, own.id)
         discovered = [node for node in announced if node.cluster_name == self.settings.cluster]
-        known = nodes.known_nodes(own.id, discovered, members, own.data.membership, self.settings.join)
-        probes = await self._inspect(nodes.CHECK, nodes.probe_nodes(api, known), [])
-        return self._evaluate(nodes.CHECK, lambda: _evaluate_nodes(probes, result, own))
+        known = other_nodes.known_nodes(own.id, discovered, members, own.data.membership, self.settings.join)
+        probes = await self._inspect(other_nodes.CHECK, other_nodes.probe_nodes(api, known), [])
+        return self._evaluate(other_nodes.CHECK, lambda: _evaluate_nodes(probes, result, own))
 
     async def _listen(self) -> MulticastResult:
         if not self.settings.mdns:
@@ -153,19 +155,26 @@ class Doctor:
         """Check what only a node that downloads needs."""
         settings = self.settings
         if settings.witness:
-            return [skipped(check, "Skipped: a witness downloads nothing.") for check in (local.DOWNLOADS, local.ARIA2)]
+            return [
+                skipped(check, "Skipped: a witness downloads nothing.")
+                for check in (this_machine.DOWNLOADS, this_machine.ARIA2)
+            ]
         downloads, aria2 = await asyncio.gather(
             self._inspect(
-                local.DOWNLOADS, local.inspect_downloads(settings.download_folder, settings.data_folder), None
+                this_machine.DOWNLOADS,
+                this_machine.inspect_downloads(settings.download_folder, settings.data_folder),
+                None,
             ),
-            self._inspect(local.ARIA2, local.inspect_aria2(settings.aria2c_path), None),
+            self._inspect(this_machine.ARIA2, this_machine.inspect_aria2(settings.aria2c_path), None),
         )
         findings: list[Finding] = []
         if downloads is not None:
             own_id = (await data_task).node_id
-            findings += self._evaluate(local.DOWNLOADS, lambda: local.evaluate_downloads(downloads, own_id))
+            findings += self._evaluate(
+                this_machine.DOWNLOADS, lambda: this_machine.evaluate_downloads(downloads, own_id)
+            )
         if aria2 is not None:
-            findings += self._evaluate(local.ARIA2, lambda: local.evaluate_aria2(aria2))
+            findings += self._evaluate(this_machine.ARIA2, lambda: this_machine.evaluate_aria2(aria2))
         return findings
 
     def _start(self, check: str, inspection: Awaitable[T], default: T) -> "asyncio.Task[T]":
@@ -221,8 +230,8 @@ def _evaluate_multicast(result: MulticastResult, settings: Settings, own: _OwnNo
 
 def _evaluate_cluster(own: _OwnNode) -> list[Finding]:
     if own.response is None:
-        return [skipped(nodes.CLUSTER, f"Skipped: no node answers at {own.api_address}.")]
-    return nodes.evaluate_cluster(own.response.status)
+        return [skipped(other_nodes.CLUSTER, f"Skipped: no node answers at {own.api_address}.")]
+    return other_nodes.evaluate_cluster(own.response.status)
 
 
 def _evaluate_nodes(probes: list[ProbeResult], result: MulticastResult, own: _OwnNode) -> list[Finding]:
@@ -238,7 +247,7 @@ def _evaluate_nodes(probes: list[ProbeResult], result: MulticastResult, own: _Ow
     offsets = {name: response.clock_offset for name, response in responses.items() if response.clock_offset is not None}
     return [
         *multicast.evaluate_directions(result, reached),
-        *nodes.evaluate_reachability(probes),
-        *nodes.evaluate_versions(versions, own.response.status.version if own.response else None),
-        *nodes.evaluate_clocks(offsets),
+        *other_nodes.evaluate_reachability(probes),
+        *other_nodes.evaluate_versions(versions, own.response.status.version if own.response else None),
+        *other_nodes.evaluate_clocks(offsets),
     ]

@@ -8,7 +8,7 @@ from zeroconf.asyncio import AsyncServiceInfo
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import host_port
-from ariacluster_node.cluster.mdns.network_interfaces import Interface, reachable
+from ariacluster_node.cluster.mdns.address_choice import Interface, reachable
 from ariacluster_node.system.node_info import NodeInfo
 
 log = structlog.get_logger()

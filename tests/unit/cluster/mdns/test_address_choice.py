@@ -8,8 +8,8 @@ from typing import NamedTuple
 import psutil
 import pytest
 
-from ariacluster_node.cluster.mdns import network_interfaces as module
-from ariacluster_node.cluster.mdns.network_interfaces import (
+from ariacluster_node.cluster.mdns import address_choice as module
+from ariacluster_node.cluster.mdns.address_choice import (
     Interface,
     list_interfaces,
     reachable,

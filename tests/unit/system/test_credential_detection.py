@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.system.credentials import (
+from ariacluster_node.system.credential_detection import (
     check_inherited,
     display_option,
     is_trusted,
