@@ -1,4 +1,4 @@
-"""The dialog for new downloads in a real browser with a simulated cluster."""
+"""The dialog for new downloads in a real browser with simulated downloads."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,17 +8,17 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser import chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 from tests.support.torrent import make_torrent
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=2, tasks=5) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=2, tasks=5, running=True) as site:
+        yield site
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
-async def test_user_chooses_files_of_a_torrent(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_user_chooses_files_of_a_torrent(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     content = tmp_path / "album"
     content.mkdir()
     for name in ("1.flac", "2.flac", "cover.png"):
@@ -44,7 +44,6 @@ async def test_user_chooses_files_of_a_torrent(cluster: DemoCluster, browser: Br
         assert await watched.violations() == []
         await page.get_by_role("button", name="Add", exact=True).click()
         await expect(page.locator(".ac-toast")).to_contain_text("1 download added")
-        [(_, path, body)] = cluster.write_requests
-        assert path == "/tasks/batch"
-        assert body["tasks"][0]["options"] == {"select-file": "1,3"}
+        assert cluster.api.writes == ["POST /tasks/batch"]
+        assert cluster.site.tasks()[-1].options == {"select-file": "1,3"}
         watched.clean()

@@ -1,28 +1,28 @@
 """How the list and the dashboard look: columns, groups, small screens, colors, motion, and the page before its scripts."""
 
 from collections.abc import AsyncIterator
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 from playwright.async_api import FloatRect, Locator, expect
 
+from ariacluster.units import format_size
 from tests.support.browser import LOAD_TIMEOUT_MS, PHONE, Watched, chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=3, tasks=120, time_scale=0) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=3, tasks=120) as site:
+        await site.step(head_start=True)
+        yield site
 
 
 @pytest.fixture
-async def watched(cluster: DemoCluster, tmp_path: Path) -> AsyncIterator[Watched]:
+async def watched(cluster: BusySite, tmp_path: Path) -> AsyncIterator[Watched]:
     async with (
         chromium() as browser,
         webapp(tmp_path, cluster.url) as (url, _),
@@ -37,7 +37,7 @@ async def box(element: Locator) -> FloatRect:
     return found
 
 
-async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: DemoCluster) -> None:
+async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: BusySite) -> None:
     page = await watched.open("/tasks")
     row = page.locator("[data-task]").first
     await expect(row).to_contain_text("Downloading")
@@ -54,7 +54,7 @@ async def test_columns_and_groups_survive_a_reload(watched: Watched, cluster: De
     await page.get_by_label("Comfortable rows").check()
     await page.get_by_label("Group by").select_option("node")
     await page.reload()
-    await expect(page.locator(".ac-group")).to_have_text([node.name for node in cluster.nodes])
+    await expect(page.locator(".ac-group")).to_have_text([node.me.name for node in cluster.nodes])
     await expect(row.locator(".ac-td-size")).to_be_hidden()
     assert (await box(row.locator(".ac-td-node")))["width"] == width + 40
     assert (await box(row))["height"] == 50
@@ -92,21 +92,19 @@ async def test_downloads_come_first_on_small_screens(watched: Watched) -> None:
     watched.clean()
 
 
-async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: DemoCluster) -> None:
+async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: BusySite) -> None:
     page = watched.page
     await page.clock.set_system_time("2001-01-01")  # ages must not depend on the clock of the browser
     await watched.open("/tasks")
     await expect(page.get_by_role("columnheader")).to_contain_text(["Name", "Progress", "Speed", "Time left", "Node"])
-    await expect(page.locator(".ac-leader")).to_have_text(f"Leader: {cluster.nodes[2].name}")
-    cluster.nodes[0] = replace(cluster.nodes[0], status="offline")  # its downloads have not moved yet
-    cluster.step()
-    await expect(page.get_by_text(f"{cluster.nodes[0].name} is offline; last known progress").first).to_be_visible()
-    recent, older, *_ = (row for row in cluster.tasks.values() if row.status == "failed")
-    recent.updated = datetime.now(UTC)
-    older.updated = recent.updated - timedelta(hours=2, minutes=30)
+    await expect(page.locator(".ac-leader")).to_have_text(f"Leader: {cluster.nodes[0].me.name}")
+    await cluster.site.stop(cluster.nodes[1].me.name)  # the clock stands still, so its downloads stay there
+    await expect(page.get_by_text(f"{cluster.nodes[1].me.name} is offline; last known progress").first).to_be_visible()
+    recent, older = cluster.ids("downloading")[0], cluster.ids("failed")[0]
+    await cluster.site.fail(recent)
     await page.get_by_role("button", name="Failed").click()
-    for row, age in ((recent, "just now"), (older, "2 h ago")):
-        await expect(page.locator(f"[data-task='{row.id}'] .ac-td-eta")).to_have_text(age)
+    for task, age in ((recent, "just now"), (older, "2 h ago")):
+        await expect(page.locator(f"[data-task='{task}'] .ac-td-eta")).to_have_text(age)
     await page.locator("[data-task] input").first.check()
     await expect(page.get_by_role("toolbar")).to_contain_text("1 selected")
     await expect(page.get_by_role("button", name="Clear selection")).to_be_visible()
@@ -116,13 +114,13 @@ async def test_labels_are_plain_and_ages_are_true(watched: Watched, cluster: Dem
     watched.clean()
 
 
-async def test_first_rows_need_no_scripts(watched: Watched, cluster: DemoCluster) -> None:
-    failed = [row for row in cluster.tasks.values() if row.status == "failed"]
-    failed[0].name = "<b>{{ 1 + 1 }}</b>"
+async def test_first_rows_need_no_scripts(watched: Watched, cluster: BusySite) -> None:
+    name = "<b>{{ 1 + 1 }}</b>"
+    await cluster.site.fail((await cluster.download(name)).id)
     await watched.page.route("**/*.js", lambda route: route.fulfill(content_type="text/javascript", body=""))
     await watched.page.goto(f"{watched.url}/tasks?show=failed")
-    await expect(watched.page.get_by_role("link")).to_have_count(len(failed))
-    await expect(watched.page.get_by_text(failed[0].name)).to_be_visible()
+    await expect(watched.page.get_by_role("link")).to_have_count(len(cluster.ids("failed")))
+    await expect(watched.page.get_by_text(name)).to_be_visible()
 
 
 async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
@@ -131,14 +129,16 @@ async def test_page_loads_although_a_script_is_lost(watched: Watched) -> None:
     await expect(watched.page.locator("[data-task]")).to_have_count(50, timeout=LOAD_TIMEOUT_MS)
 
 
-async def test_color_themes_are_readable_and_remembered(watched: Watched) -> None:
+async def test_color_themes_are_readable_and_remembered(watched: Watched, cluster: BusySite) -> None:
+    await cluster.record_a_year()
     page = await watched.open("/settings")
     await page.emulate_media(reduced_motion="reduce")
     await page.get_by_role("radio", name="Forest").check()
     await watched.open("/statistics?by=tags&span=365")
     await expect(page.locator("html")).to_have_attribute("data-palette", "forest")
     await expect(page.locator(".ac-totals bdi")).to_have_text(["kind=linux", "kind=media"])
-    await expect(page.locator(".ac-uplinks")).to_contain_text("41.0 GB of 50.0 GB")
+    _, lte = cluster.nodes[0].usage.statistics().uplinks
+    await expect(page.locator(".ac-uplinks")).to_contain_text(f"{format_size(lte.used)} of 5.00 TB")
     backgrounds = set()
     for theme in ("light", "dark"):
         for palette in ("ocean", "forest", "sunset", "orchid"):

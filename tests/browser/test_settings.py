@@ -8,10 +8,9 @@ from urllib.parse import urlencode
 import pytest
 from playwright.async_api import Browser, async_playwright, expect
 
-from ariacluster.domain.event_kinds import Kind
 from tests.support.browser import FLAGS, LOAD_TIMEOUT_MS, Watched, chromium, find_chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 
 pytestmark = pytest.mark.integration
 
@@ -27,9 +26,9 @@ FAKE_NOTIFICATION = """() => { window.Notification = class extends EventTarget {
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=4, tasks=120) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=4, tasks=120, running=True) as site:
+        yield site
 
 
 @pytest.fixture
@@ -38,7 +37,7 @@ async def browser() -> AsyncIterator[Browser]:
         yield running
 
 
-async def test_invalid_setting_keeps_other_changes(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_invalid_setting_keeps_other_changes(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         attempts, delay = page.locator("input[name=max_attempts]"), page.locator("input[name=retry_delay]")
@@ -53,11 +52,11 @@ async def test_invalid_setting_keeps_other_changes(cluster: DemoCluster, browser
         await delay.fill("20 s")
         await page.get_by_role("button", name="Save").click()
         await expect(page.locator(".ac-savebar")).to_have_count(0)
-        assert cluster.settings.max_attempts == 9
+        assert cluster.state.settings.max_attempts == 9
         watched.clean()
 
 
-async def test_link_in_url_fills_dialog(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_link_in_url_fills_dialog(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         bookmarklet = await page.get_by_role("link", name="Add to Aria Cluster").get_attribute("href")
@@ -70,7 +69,7 @@ async def test_link_in_url_fills_dialog(cluster: DemoCluster, browser: Browser, 
         watched.clean()
 
 
-async def test_magnet_links_and_shared_links_fill_dialog(cluster: DemoCluster, tmp_path: Path) -> None:
+async def test_magnet_links_and_shared_links_fill_dialog(cluster: BusySite, tmp_path: Path) -> None:
     """Private windows, which the other tests use, can neither register protocols nor install apps."""
     magnet, program = f"magnet:?xt=urn:btih:{'a' * 40}&dn=a+b&tr=http%3A%2F%2F127.0.0.1%2F", find_chromium()
     async with (
@@ -99,15 +98,14 @@ async def test_magnet_links_and_shared_links_fill_dialog(cluster: DemoCluster, t
         assert watched.errors == []
 
 
-async def test_background_tab_shows_completed_downloads(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_background_tab_shows_completed_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         await page.wait_for_function("/^↓ .*B.s · Settings · Aria Cluster$/.test(document.title)")
         await page.evaluate(FAKE_NOTIFICATION)
         await page.get_by_label("Notify me").check()
         await page.evaluate(HIDE, True)
-        row = next(iter(cluster.active.values()))
-        cluster.emit_event(Kind.TASK_COMPLETED, row)
+        await cluster.site.complete(cluster.ids("downloading")[0])
         await page.wait_for_function("document.title.startsWith('✓ ')")
         await page.wait_for_function("window.shown")
         await page.evaluate(HIDE, False)

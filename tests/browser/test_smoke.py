@@ -1,4 +1,4 @@
-"""The web app in a real browser with a simulated cluster: live updates, accessibility, reconnecting, proxies, languages."""
+"""The web app in a real browser with simulated downloads: live updates, accessibility, reconnecting, proxies, languages."""
 
 import os
 import re
@@ -7,16 +7,14 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 from playwright.async_api import Browser, expect
 
 from ariacluster import units
-from ariacluster.domain.event_kinds import Kind
 from ariacluster_ui.i18n import TEXTS
 from tests.support import ports
 from tests.support.browser import Theme, chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
 from tests.support.stripping_proxy import stripping_proxy
 
@@ -30,10 +28,10 @@ UNFINISHED_TEXT = re.compile(r"\{[a-z_]+(:\w+)?\}|`|\b(undefined|null|NaN)\b|\b1
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=4, tasks=120) as demo_cluster:
-        demo_cluster.lose(3)
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=4, tasks=120, running=True) as busy:
+        await busy.site.stop(busy.nodes[3].me.name)
+        yield busy
 
 
 @pytest.fixture
@@ -44,14 +42,13 @@ async def browser() -> AsyncIterator[Browser]:
 
 @pytest.mark.parametrize(("theme", "phone"), [("light", False), ("dark", True)])
 async def test_pages_are_accessible_and_free_of_errors(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
+    cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
-    row = next(iter(cluster.active.values()))
-    row.total *= 10  # must not finish during the test
-    row.name = HOSTILE
-    cluster.emit_event(Kind.TASK_STARTED, row)
+    await cluster.download(HOSTILE)
+    await cluster.record_a_year()
+    await cluster.site.update(cluster.nodes[1].me.name, address="127.0.0.1", ui_port=8080)  # for a link to its web app
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
-        for path in ("/", "/nodes", f"/nodes/{cluster.nodes[0].id}", "/activity", "/statistics", "/settings"):
+        for path in ("/", "/nodes", f"/nodes/{cluster.nodes[0].me.id}", "/activity", "/statistics", "/settings"):
             page = await watched.open(path)
             await expect(page.locator("h1")).to_be_visible()
             await page.wait_for_timeout(300)
@@ -69,19 +66,19 @@ async def test_pages_are_accessible_and_free_of_errors(
         watched.clean()
 
 
-async def test_pages_update_live(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_pages_update_live(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/")
         speed = page.locator(".ac-kpi-down .ac-kpi-number")
         before = await speed.text_content()
         await expect(speed).not_to_have_text(before or "")
         leader = page.locator(".ac-topology-leader .ac-topology-name")
-        await expect(leader).to_have_text(cluster.nodes[2].name)
-        cluster.elect(0)
-        await expect(leader).to_have_text(cluster.nodes[0].name)
-        await expect(page.locator(".ac-feed")).to_contain_text("became leader in term 15")
-        await expect(page.locator(".ac-problem")).to_contain_text(f"{cluster.nodes[3].name} is offline")
-        cluster.back(3)
+        await expect(leader).to_have_text(cluster.nodes[0].me.name)
+        await cluster.elect(cluster.nodes[1])
+        await expect(leader).to_have_text(cluster.nodes[1].me.name)
+        await expect(page.locator(".ac-feed")).to_contain_text("became leader in term 2")
+        await expect(page.locator(".ac-problem")).to_contain_text(f"{cluster.nodes[3].me.name} is offline")
+        await cluster.site.start(cluster.nodes[3].me.name)
         await expect(page.locator(".ac-problem")).to_have_count(0)
 
         await page.keyboard.press("g")
@@ -93,8 +90,11 @@ async def test_pages_update_live(cluster: DemoCluster, browser: Browser, tmp_pat
         await expect(page.get_by_role("dialog")).to_contain_text("Drain")
         await page.keyboard.press("Enter")
         await expect(page.locator(".ac-toast")).to_contain_text("Draining ")
+        assert any(member.drain_until for member in cluster.state.members.values())
         await page.get_by_role("button", name="Undo").click()
-        await until(lambda: cluster.write_requests[-1][1].endswith("/undrain"), "draining is undone")
+        await until(
+            lambda: not any(member.drain_until for member in cluster.state.members.values()), "draining is undone"
+        )
 
         await page.locator(".ac-sidebar").get_by_role("button", name="Dark").click()
         await page.reload()
@@ -102,18 +102,15 @@ async def test_pages_update_live(cluster: DemoCluster, browser: Browser, tmp_pat
         watched.clean()
 
 
-async def test_lost_connections_are_reported_and_restored(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path
-) -> None:
-    cluster.nodes = [replace(node, ui_port=0) for node in cluster.nodes]  # no other web app to continue on
+async def test_lost_connections_are_reported_and_restored(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
         page = await watched.open("/nodes?show=offline")
         await expect(page.locator(".ac-node")).to_have_count(1)
-        await cluster.stop()
+        await cluster.api.stop()
         banner = page.locator(".ac-connection")
         await expect(banner).to_contain_text("reach the node")
         await expect(banner).to_contain_text("old")
-        await cluster.start()
+        await cluster.api.start()
         await expect(banner).to_have_count(0)
 
         app.kill()
@@ -127,15 +124,14 @@ async def test_lost_connections_are_reported_and_restored(
         assert watched.outside == []
 
 
-async def test_page_continues_on_another_node(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_page_continues_on_another_node(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
         webapp(tmp_path, cluster.url) as (url, app),
         webapp(tmp_path, cluster.url) as (other, _),
         visiting(browser, url) as watched,
     ):
         port = int(other.rpartition(":")[2])
-        cluster.nodes = [replace(node, ui_port=0) for node in cluster.nodes]
-        cluster.nodes[1] = replace(cluster.nodes[1], address="127.0.0.1", ui_port=port)
+        await cluster.site.update(cluster.nodes[1].me.name, address="127.0.0.1", ui_port=port)
         page = await watched.open("/tasks?show=completed&sort=name")
         await page.wait_for_function(f"Object.values(ariacluster.state.nodes).some((node) => node.ui_port === {port})")
         before = await page.evaluate("ariacluster.state.sequence")
@@ -145,13 +141,13 @@ async def test_page_continues_on_another_node(cluster: DemoCluster, browser: Bro
         await expect(page.locator(".ac-dot-ok")).to_have_count(0)
         app.kill()
         await app.wait()
-        link = page.get_by_role("link", name=f"Continue on {cluster.nodes[1].name}")
+        link = page.get_by_role("link", name=f"Continue on {cluster.nodes[1].me.name}")
         await expect(link).to_have_attribute("href", f"{other}/tasks?show=completed&sort=name")
         await expect(page).to_have_url(f"{other}/tasks?show=completed&sort=name")  # by itself, after some seconds
         await expect(page.locator("[data-task]")).to_have_count(50)
 
 
-async def test_app_works_below_a_path(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_app_works_below_a_path(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with (
         webapp(tmp_path, cluster.url) as (url, _),
         stripping_proxy(url, "/aria", ports.free_port()) as outside,
@@ -169,9 +165,7 @@ async def test_app_works_below_a_path(cluster: DemoCluster, browser: Browser, tm
         watched.clean()
 
 
-async def test_numbers_look_like_those_of_the_command_line(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path
-) -> None:
+async def test_numbers_look_like_those_of_the_command_line(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     sizes = [0, 1, 999, 999.4, 999.5, 1000, 9994, 9995, 99_949, 99_950, 999_499, 999_500, 12_345_678, 1.5e12, 9e15]
     durations = {
         0: "0 s",
@@ -190,7 +184,7 @@ async def test_numbers_look_like_those_of_the_command_line(
         assert shown == [[units.format_size(one) for one in sizes], [*durations.values()]]
 
 
-async def test_user_chooses_a_language(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_user_chooses_a_language(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/settings")
         await page.locator("select[name=language]").select_option("de")
@@ -198,13 +192,13 @@ async def test_user_chooses_a_language(cluster: DemoCluster, browser: Browser, t
         await expect(page.locator("html")).to_have_attribute("lang", "de")
         assert await page.evaluate("ariacluster.format.size(1234567)") == "1,23 MB"
         assert await watched.violations() == []
-        cluster.elect(1)
+        await cluster.elect(cluster.nodes[1])
         await page.locator(".ac-sidebar").get_by_role("link", name="Aktivität").click()
-        await expect(page.locator(".ac-activity")).to_contain_text(f"{cluster.nodes[1].name} ist jetzt Leader")
+        await expect(page.locator(".ac-activity")).to_contain_text(f"{cluster.nodes[1].me.name} ist jetzt Leader")
         await page.locator(".ac-sidebar").get_by_role("navigation").get_by_role("link", name="Knoten").click()
         await page.locator("[aria-haspopup=menu]").first.click()
         await page.get_by_role("menuitem", name="Leeren").click()
-        await expect(page.get_by_role("dialog")).to_contain_text(f"{cluster.nodes[0].name} leeren?")
+        await expect(page.get_by_role("dialog")).to_contain_text(f"{cluster.nodes[0].me.name} leeren?")
         await page.get_by_role("button", name="Abbrechen").click()
         await page.locator(".ac-sidebar").get_by_role("link", name="Einstellungen").click()
         await page.locator("select[name=language]").select_option("")

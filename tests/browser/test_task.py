@@ -1,4 +1,4 @@
-"""The page of one download and the dialog for new ones, in a real browser with a simulated cluster."""
+"""The page of one download and the dialog for new ones, in a real browser with simulated downloads."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -7,8 +7,8 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser import Theme, chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
 from tests.support.torrent import bencode
 
@@ -19,9 +19,9 @@ TORRENT = bencode({"info": {"name": "a set", "piece length": 4, "pieces": b"x" *
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=4, tasks=120) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=4, tasks=120, running=True) as site:
+        yield site
 
 
 @pytest.fixture
@@ -32,11 +32,9 @@ async def browser() -> AsyncIterator[Browser]:
 
 @pytest.mark.parametrize(("theme", "phone"), [("light", True), ("dark", False)])
 async def test_page_and_dialog_are_accessible_and_update_live(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
+    cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
-    row = next(iter(cluster.active.values()))
-    row.total *= 10  # must not finish during the test
-    row.name = HOSTILE
+    row = await cluster.download(HOSTILE)
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open(f"/tasks/{row.id}")
         await expect(page.locator("h1")).to_contain_text("onerror")
@@ -57,7 +55,7 @@ async def test_page_and_dialog_are_accessible_and_update_live(
         watched.clean()
 
 
-async def test_links_and_files_are_added_from_any_page(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_links_and_files_are_added_from_any_page(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/nodes")
         await page.evaluate(
@@ -77,13 +75,14 @@ async def test_links_and_files_are_added_from_any_page(cluster: DemoCluster, bro
         await expect(page.locator(".ac-add-files")).to_contain_text("a set")
         await page.get_by_role("button", name="Add 2").click()
         await expect(page.locator(".ac-toast")).to_contain_text("2 downloads added")
+        assert len(cluster.state.tasks) == 122
         await expect(page.get_by_role("dialog")).to_have_count(0)
         await page.get_by_role("button", name="Undo").click()
-        await until(lambda: cluster.write_requests[-1][1] == "/tasks/bulk", "they are removed")
+        await until(lambda: len(cluster.state.tasks) == 120, "they are removed")
         watched.clean()
 
 
-async def test_invalid_field_is_focused(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_invalid_field_is_focused(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/tasks?add=1")
         await page.locator("textarea[name=text]").fill("http://a.example/x\n" + "no link\n" * 12)
@@ -103,8 +102,8 @@ async def test_invalid_field_is_focused(cluster: DemoCluster, browser: Browser, 
         watched.clean()
 
 
-async def test_failed_download_has_advice(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
-    row = next(row for row in cluster.tasks.values() if row.status == "failed")
+async def test_failed_download_has_advice(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
+    row = cluster.state.tasks[cluster.ids("failed")[0]]
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=failed&sort=name")
         await page.locator(f"[data-task='{row.id}'] a").first.click()
@@ -115,19 +114,15 @@ async def test_failed_download_has_advice(cluster: DemoCluster, browser: Browser
         advice = page.locator(".ac-task-error")
         await expect(advice).to_be_visible()
         await advice.get_by_role("button").click()
-        if row.needs_link:
-            await page.locator("dialog input[name=url]").fill("http://new.example/x")
-            await page.get_by_role("dialog").get_by_role("button", name="New link").click()
-        await until(lambda: bool(cluster.write_requests), "the action is sent")
+        await page.locator("dialog input[name=url]").fill("http://new.example/x")
+        await page.get_by_role("dialog").get_by_role("button", name="New link").click()
+        await until(lambda: cluster.state.tasks[row.id].spec.urls == ("http://new.example/x",), "it has the new link")
         watched.clean()
 
 
-async def test_links_are_copied_without_the_clipboard_api(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path
-) -> None:
+async def test_links_are_copied_without_the_clipboard_api(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     """Browsers only have it on https and localhost, not on a plain http address in the LAN."""
-    row = next(iter(cluster.active.values()))
-    row.total *= 10  # must not finish during the test
+    row = await cluster.download("a.iso")
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         await watched.page.add_init_script("delete Navigator.prototype.clipboard")
         page = await watched.open(f"/tasks/{row.id}")
@@ -136,5 +131,5 @@ async def test_links_are_copied_without_the_clipboard_api(
         await expect(page.locator(".ac-toast")).to_contain_text("Copied")
         await page.keyboard.press("a")
         await page.keyboard.press("Control+V")
-        await expect(page.locator("textarea[name=text]")).to_have_value(row.url)
+        await expect(page.locator("textarea[name=text]")).to_have_value(row.spec.urls[0])
         watched.clean()

@@ -1,4 +1,4 @@
-"""The list of downloads in a real browser with a simulated cluster: keyboard, pointer, selection, undo, hostile names."""
+"""The list of downloads in a real browser with simulated downloads: keyboard, pointer, selection, undo, hostile names."""
 
 import re
 from collections.abc import AsyncIterator
@@ -8,8 +8,8 @@ import pytest
 from playwright.async_api import Browser, Locator, Page, expect
 
 from tests.support.browser import Theme, chromium, visiting
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.demo_cluster import DemoCluster
 from tests.support.processes import until
 
 pytestmark = pytest.mark.integration
@@ -23,9 +23,9 @@ ARABIC = "تقرير المبيعات السنوي 2026.pdf"
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=4, tasks=300) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=4, tasks=300, running=True) as site:
+        yield site
 
 
 @pytest.fixture
@@ -40,13 +40,10 @@ def rows(page: Page) -> Locator:
 
 @pytest.mark.parametrize(("theme", "phone"), [("light", True), ("dark", False)])
 async def test_hostile_names_are_harmless(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
+    cluster: BusySite, browser: Browser, tmp_path: Path, theme: Theme, phone: bool
 ) -> None:
-    one, other = list(cluster.active.values())[:2]
-    one.name, other.name = HOSTILE, ARABIC
-    one.total *= 10  # must not finish during the test
-    other.total *= 10
-    one.tags = {"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200}
+    await cluster.download(ARABIC)
+    await cluster.download(HOSTILE, **{"<b>": "{{1}}", ":x": "alert(1)", "long": "x" * 200})
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
         page = await watched.open("/tasks?show=downloading")
         await expect(page.get_by_text("onerror")).to_be_visible()
@@ -74,7 +71,7 @@ async def test_hostile_names_are_harmless(
         watched.clean()
 
 
-async def test_keyboard(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_keyboard(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=completed&sort=name")
         await expect(rows(page)).to_have_count(50)
@@ -99,7 +96,7 @@ async def test_keyboard(cluster: DemoCluster, browser: Browser, tmp_path: Path) 
         await page.keyboard.press("Control+a")
         await expect(page.locator(".ac-bulk")).to_contain_text("50 selected")
         await page.keyboard.press("Control+a")
-        total = sum(row.status == "completed" for row in cluster.tasks.values())
+        total = len(cluster.ids("completed"))
         await expect(page.locator(".ac-bulk b")).to_have_text(f"{total} selected")
         await page.keyboard.press("Escape")
 
@@ -124,11 +121,11 @@ async def test_keyboard(cluster: DemoCluster, browser: Browser, tmp_path: Path) 
         watched.clean()
 
 
-def names_of(cluster: DemoCluster, status: str) -> list[str]:
-    return [row.name for row in cluster.tasks.values() if row.status == status]
+def names_of(cluster: BusySite, status: str) -> list[str]:
+    return [row.name for row in cluster.site.tasks() if row.status == status]
 
 
-async def test_actions_on_selected_downloads(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_actions_on_selected_downloads(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=downloading&sort=name")
         await expect(rows(page).nth(4)).to_be_visible()
@@ -142,9 +139,9 @@ async def test_actions_on_selected_downloads(cluster: DemoCluster, browser: Brow
         ids = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(4)]
         await bulk.get_by_role("button", name="Pause").click()
         await expect(page.locator(".ac-toast")).to_contain_text("4 downloads paused")
-        await until(lambda: {cluster.tasks[one].status for one in ids} == {"paused"}, "they are paused")
+        await until(lambda: {cluster.state.tasks[one].state for one in ids} == {"paused"}, "they are paused")
         await page.keyboard.press("z")
-        await until(lambda: "paused" not in {cluster.tasks[one].status for one in ids}, "they are resumed")
+        await until(lambda: "paused" not in {cluster.state.tasks[one].state for one in ids}, "they are resumed")
 
         await page.goto(f"{url}/tasks?show=failed")
         await page.locator(".ac-th input[type=checkbox]").click()
@@ -167,7 +164,7 @@ async def test_actions_on_selected_downloads(cluster: DemoCluster, browser: Brow
         watched.clean()
 
 
-async def test_removal_is_undone_or_sent(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_removal_is_undone_or_sent(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=paused&sort=name")
         first, second = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(2)]
@@ -181,41 +178,39 @@ async def test_removal_is_undone_or_sent(cluster: DemoCluster, browser: Browser,
         await page.reload()
         await page.get_by_role("button", name="Undo").click()
         await expect(page.locator(f"[data-task='{first}']")).to_be_visible()
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
         await page.locator(f"[data-task='{second}'] a").first.focus()
         await page.keyboard.press("Delete")
         await page.keyboard.press("g")
         await page.keyboard.press("n")
         await expect(page.locator("h1")).to_have_text("Nodes")
-        await until(lambda: second not in cluster.tasks, "it is removed, although another page is open")
-        assert first in cluster.tasks
+        await until(lambda: second not in cluster.state.tasks, "it is removed, although another page is open")
+        assert first in cluster.state.tasks
         watched.clean()
 
 
-async def test_pending_removal_is_sent_when_the_app_stops(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path
-) -> None:
+async def test_pending_removal_is_sent_when_the_app_stops(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, app), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=paused&sort=name")
         victim = await rows(page).nth(0).get_attribute("data-task") or ""
         await page.keyboard.press("j")
         await page.keyboard.press("Delete")
         await expect(page.get_by_role("button", name="Undo")).to_be_visible()
-        assert victim in cluster.tasks
+        assert victim in cluster.state.tasks
         await app.stop()
-        assert victim not in cluster.tasks
+        assert victim not in cluster.state.tasks
 
 
 async def test_rows_keep_their_places_while_some_are_selected(
-    cluster: DemoCluster, browser: Browser, tmp_path: Path
+    cluster: BusySite, browser: Browser, tmp_path: Path
 ) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks?show=downloading&sort=-size")
         await expect(rows(page).nth(4)).to_be_visible()
         order = [await rows(page).nth(i).get_attribute("data-task") or "" for i in range(5)]
         await rows(page).nth(2).get_by_role("checkbox").click()
-        cluster.tasks[order[4]].total *= 1000  # the last one would now be the first
-        cluster.step()
+        [downloader] = (node.downloader for node in cluster.nodes if order[4] in node.downloader.jobs)
+        downloader.progress(order[4], 0, 100 * 10**9)  # the last one would now be the first
         looks = "performance.now() > window.since + 5000"  # more than two refreshes
         await page.evaluate("window.since = performance.now()")
         await page.wait_for_function(looks)
@@ -225,8 +220,8 @@ async def test_rows_keep_their_places_while_some_are_selected(
         watched.clean()
 
 
-async def test_view_is_in_the_url(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
-    node = cluster.nodes[1].name
+async def test_view_is_in_the_url(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
+    node = cluster.nodes[2].me.name
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url) as watched:
         page = await watched.open("/tasks")
         await page.get_by_role("button", name="Completed").click()
@@ -247,7 +242,7 @@ async def test_view_is_in_the_url(cluster: DemoCluster, browser: Browser, tmp_pa
         watched.clean()
 
 
-async def test_long_press_opens_the_menu(cluster: DemoCluster, browser: Browser, tmp_path: Path) -> None:
+async def test_long_press_opens_the_menu(cluster: BusySite, browser: Browser, tmp_path: Path) -> None:
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, phone=True) as watched:
         page = await watched.open("/tasks?show=downloading")
         row = rows(page).nth(1)
@@ -260,7 +255,7 @@ async def test_long_press_opens_the_menu(cluster: DemoCluster, browser: Browser,
         await row.locator("a").first.dispatch_event("click")  # when the finger is lifted; it must not open the download
         await expect(page.get_by_role("menu")).to_be_visible()
         await page.get_by_role("menuitem", name="Pause").click()
-        await until(lambda: cluster.tasks[task].status == "paused", "it is paused")
+        await until(lambda: cluster.state.tasks[task].state == "paused", "it is paused")
         assert page.url.endswith("/tasks?show=downloading")
         await expect(page.get_by_role("button", name="Undo")).to_be_visible()
         await page.locator(".ac-fab").click(trial=True)  # the toast does not cover it
@@ -269,7 +264,7 @@ async def test_long_press_opens_the_menu(cluster: DemoCluster, browser: Browser,
 
 async def test_empty_list_explains_how_to_add_downloads(browser: Browser, tmp_path: Path) -> None:
     async with (
-        DemoCluster(nodes=2, tasks=0) as cluster,
+        busy_site(nodes=2, tasks=0, running=True) as cluster,
         webapp(tmp_path, cluster.url) as (url, _),
         visiting(browser, url) as watched,
     ):
@@ -277,7 +272,6 @@ async def test_empty_list_explains_how_to_add_downloads(browser: Browser, tmp_pa
         await expect(page.locator(".ac-empty")).to_contain_text("No downloads yet")
         await expect(page.locator(".ac-empty code")).to_contain_text("ariacluster add")
         assert await watched.violations() == []
-        cluster.add("the-first.iso")
-        cluster.step()
+        await cluster.download("the-first.iso")
         await expect(page.get_by_text("the-first.iso")).to_be_visible()
         watched.clean()

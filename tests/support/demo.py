@@ -1,4 +1,4 @@
-"""Run the web app with a simulated cluster, in two processes, with five minutes of speed history: for browser tests, for
+"""Run the web app with simulated downloads, in two processes, with five minutes of speed history: for browser tests, for
 pictures, and to look at it.
 
 `python -m tests.support.demo --nodes 8 --tasks 5000 --port 18080`, then open http://localhost:18080.
@@ -32,14 +32,14 @@ class Show(NamedTuple):
 
 @asynccontextmanager
 async def show(work: Path, *, nodes: int = 8, tasks: int = 2000, lost: int = 0, port: int = 0) -> AsyncIterator[Show]:
-    """Run the simulated cluster and the web app."""
+    """Run the cluster and the web app."""
     node_port = ports.free_port()
     arguments = ["--nodes", str(nodes), "--tasks", str(tasks), "--lost", str(lost), "--port", str(node_port)]
     cluster = await processes.start(
-        [sys.executable, "-m", "tests.support.demo_cluster", *arguments], work, name="cluster"
+        [sys.executable, "-m", "tests.support.demo", "--cluster", *arguments], work, name="cluster"
     )
     try:
-        await cluster.wait_for_text("http://", timeout=30)
+        await cluster.wait_for_text("serving the API", timeout=300)
         node = f"http://127.0.0.1:{node_port}"
         async with webapp(work, node, port=port) as (url, app):
             yield Show(url, node, app, cluster)
@@ -106,6 +106,29 @@ def _wave(second: float, length: float, shift: float, height: float) -> float:
     return 1 + height * math.sin(second / length + shift)
 
 
+async def _cluster(nodes: int, tasks: int, lost: int, port: int) -> None:
+    """Run the nodes. With `lost`, the last one is offline, and in a large cluster another one is being drained."""
+    from ariacluster_node.state.commands import Drain
+    from tests.support.busy_site import busy_site
+
+    async with busy_site(nodes=nodes, tasks=tasks, running=True) as cluster:
+        for number, node in enumerate(cluster.nodes):
+            await cluster.site.update(
+                node.me.name, address=f"192.168.1.{20 + number}", ui_port=8080
+            )  # for the pictures
+        await cluster.record_a_year()
+        if lost:
+            await cluster.site.stop(cluster.nodes[-1].me.name)
+        if lost and nodes > 4:
+            await cluster.site.commit(Drain(cluster.nodes[-2].me.id, cluster.site.clock.now() + 600_000))
+        await cluster.api.stop()
+        cluster.api.port = port
+        await asyncio.sleep(3)  # until all have reported their speeds
+        await cluster.api.start()
+        print("serving the API", flush=True)  # noqa: T201
+        await asyncio.Event().wait()
+
+
 async def _both(nodes: int, tasks: int, lost: int, port: int) -> None:
     with tempfile.TemporaryDirectory() as work:
         async with show(Path(work), nodes=nodes, tasks=tasks, lost=lost, port=port) as shown:
@@ -119,10 +142,11 @@ if __name__ == "__main__":
     parser.add_argument("--tasks", type=int, default=5000)
     parser.add_argument("--lost", type=int, default=1)
     parser.add_argument("--port", type=int, default=18080)
+    parser.add_argument("--cluster", action="store_true")
     parser.add_argument("--app", nargs="*", default=[])
     parser.add_argument("--storage", default="")
     options = parser.parse_args()
     if options.app:
         _app(tuple(options.app), options.port, Path(options.storage))
     else:
-        asyncio.run(_both(options.nodes, options.tasks, options.lost, options.port))
+        asyncio.run((_cluster if options.cluster else _both)(options.nodes, options.tasks, options.lost, options.port))

@@ -7,6 +7,8 @@ import msgspec
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
 
+PIECES = 960
+
 
 class FakeDownloader:
     """Implement `Downloader` without files. Up to `slots` downloads are active, in order of arrival.
@@ -84,7 +86,11 @@ class FakeDownloader:
         if download is None or download.status != "active":
             return None
         files = (DetailFile(self.jobs[gid].out or "file", download.total, download.completed, True),)
-        return Detail(files=files, servers=tuple((url, download.speed) for url in self.jobs[gid].urls))
+        servers = tuple((url, download.speed) for url in self.jobs[gid].urls)
+        pieces = ("f" * (PIECES // 4 * download.completed // max(1, download.total))).ljust(PIECES // 4, "0")
+        return Detail(
+            files=files, servers=servers, piece_length=download.total // PIECES, piece_count=PIECES, pieces=pieces
+        )
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self.limits, self.slots = limits, limits.slots
@@ -97,9 +103,19 @@ class FakeDownloader:
     def on_change(self, callback: Callable[[], None]) -> None:
         self._callbacks.append(callback)
 
-    def progress(self, gid: str, completed: int, total: int, *, speed: int = 0, connections: int = 1) -> None:
+    def progress(
+        self, gid: str, completed: int, total: int, *, speed: int = 0, connections: int = 1, upload_speed: int = 0
+    ) -> None:
         """Set the progress. As with aria2, there is no event. A waiting download becomes active."""
-        self._set(gid, status="active", completed=completed, total=total, speed=speed, connections=connections)
+        self._set(
+            gid,
+            status="active",
+            completed=completed,
+            total=total,
+            speed=speed,
+            connections=connections,
+            upload_speed=upload_speed,
+        )
 
     def complete(self, gid: str, total: int | None = None) -> None:
         """Complete the download with `total` bytes, by default those of the last progress."""

@@ -65,13 +65,14 @@ class SiteNode(Wiring):
         site: "FakeSite",
         name: str,
         *,
+        node_id: str = "",
         membership: Membership | None = WELCOME,
         invited_by: Sequence[str] = (),
         machine_clock: FakeClock | None = None,
         **settings: Any,
     ) -> None:
         me = Member(
-            id=name * 8,
+            id=node_id or name * 8,
             name=name,
             address=name,
             port=8000,

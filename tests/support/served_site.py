@@ -29,7 +29,8 @@ that many seconds. With None, the node carries out the request and the connectio
 class ServedApi:
     """The API of one node at `url`. After `stop`, `start` reuses the port.
 
-    `requests` records method, path and query of each request. Each request takes the first of `faults`.
+    `requests` records method, path and query of each request. Each request takes the first of `faults`; a GET only
+    with `faults_in_reads`.
     """
 
     def __init__(self, node: SiteNode, port: int = 0) -> None:
@@ -37,11 +38,16 @@ class ServedApi:
         self.port = port
         self.requests: list[str] = []
         self.faults: list[Fault] = []
+        self.faults_in_reads = True
         self._server = contextlib.AsyncExitStack()
 
     @property
     def url(self) -> str:
         return f"http://127.0.0.1:{self.port}"
+
+    @property
+    def writes(self) -> list[str]:
+        return [request for request in self.requests if not request.startswith("GET ")]
 
     async def start(self) -> None:
         self.node.event_hub._closed = False  # `stop` closes it for good; a restarted node would have a new one
@@ -63,7 +69,7 @@ class ServedApi:
     @web.middleware
     async def _intercept(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         self.requests.append(f"{request.method} {request.path_qs}")
-        if not self.faults:
+        if not self.faults or (request.method == "GET" and not self.faults_in_reads):
             return await handler(request)
         match self.faults.pop(0):
             case AriaClusterError() as error:
@@ -106,9 +112,9 @@ class ServedSite(FakeSite):
         self._submitted = 0
         self._loops: dict[str, list[asyncio.Task[None]]] = {}
 
-    async def add(self, name: str, port: int = 0) -> SiteNode:
+    async def add(self, name: str, port: int = 0, *, node_id: str = "") -> SiteNode:
         """Start a voter, and return when the leader can give it tasks. The first one is the leader."""
-        node = self.nodes[name] = SiteNode(self, name, membership=self._membership)
+        node = self.nodes[name] = SiteNode(self, name, node_id=node_id, membership=self._membership)
         self.consensus.voters.append(node.me.id)
         await node.join_log()
         await node.downloader.start()
@@ -144,7 +150,9 @@ class ServedSite(FakeSite):
 
     async def update(self, node: str, /, **fields: Any) -> None:
         """Register the node again with other fields of `Member`."""
-        await self.commit(Register(msgspec.structs.replace(self.nodes[node].me, **fields)))
+        member = msgspec.structs.replace(self.leader().replica.state.members[self.nodes[node].me.id], **fields)
+        self.peers.nodes[member.api_address] = self.nodes[node]
+        await self.commit(Register(member))
 
     def tasks(self) -> list[TaskResource]:
         """Return all tasks as the leader shows them, the oldest first."""

@@ -1,8 +1,8 @@
 """Use the web app without a browser: open pages, send events of their components, and see what they send to the browser.
 
-    async with DemoCluster(nodes=3, tasks=50, pace=0) as cluster, visit(cluster) as visitor:
+    async with busy_site(nodes=3, tasks=50) as cluster, visit(cluster) as visitor:
         await visitor.open("/nodes")
-        await visitor.emit(NodeCards, "action", {"action": "drain", "id": cluster.nodes[0].id})
+        await visitor.emit(NodeCards, "action", {"action": "drain", "id": cluster.nodes[0].me.id})
 
 The inside of the Vue components is covered by the tests in `tests/browser`.
 """
@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 os.environ["NICEGUI_STORAGE_PATH"] = tempfile.mkdtemp(prefix="ariacluster-ui-test-")
 
@@ -28,7 +29,7 @@ from nicegui.testing.general import nicegui_reset_globals, prepare_simulation
 from ariacluster_ui import app
 from ariacluster_ui.security import AccessPolicy
 from ariacluster_ui.store import Store
-from tests.support.demo_cluster import DemoCluster
+from tests.support.busy_site import BusySite
 from tests.support.processes import until
 
 T = TypeVar("T", bound=ui.element)
@@ -71,6 +72,21 @@ class Visitor:
         assert client is not None
         for socket in [*client._socket_to_document_id]:
             client.handle_disconnect(socket)
+
+    @contextmanager
+    def late_events(self) -> Iterator[None]:
+        """Keep the events of the node from the store until the end of the block."""
+        handle, arrived = self.store.handle, asyncio.Event()
+
+        async def handle_later(frame: Any) -> None:
+            await arrived.wait()
+            await handle(frame)
+
+        self.store.handle = handle_later  # type: ignore[method-assign]
+        try:
+            yield
+        finally:
+            arrived.set()
 
     async def pushes(self, number: int = 1) -> None:
         """Wait for that many more updates."""
@@ -126,7 +142,7 @@ class Visitor:
 
 
 @asynccontextmanager
-async def visit(cluster: DemoCluster) -> AsyncIterator[Visitor]:
+async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
     """Run the web app for `cluster` in this process."""
     with _simulation():
         store = Store([cluster.url])
@@ -143,7 +159,7 @@ async def visit(cluster: DemoCluster) -> AsyncIterator[Visitor]:
 @contextmanager
 def _simulation() -> Iterator[None]:
     navigate, notify, download = ui.navigate, ui.notify, ui.download
-    with nicegui_reset_globals():
+    with nicegui_reset_globals(), patch("ariacluster_ui.push.PERIOD", 0.25):
         os.environ["NICEGUI_USER_SIMULATION"] = "true"
         try:
             yield

@@ -1,4 +1,4 @@
-"""`scripts/bench webapp`: the web app's budgets, measured with a simulated cluster of 64 nodes."""
+"""`scripts/bench webapp`: the web app's budgets, measured with 64 nodes and simulated downloads."""
 
 import argparse
 import asyncio

@@ -8,22 +8,25 @@ import msgspec
 import pytest
 from nicegui import Client
 
+from ariacluster.domain.member import NodeLimits
+from ariacluster.domain.settings import ClusterSettings, Strategy
+from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_ui import app
 from ariacluster_ui.components import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from ariacluster_ui.dialog import MAX_OPEN, Dialog
-from tests.support.demo_cluster import DemoCluster
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=3, tasks=50, time_scale=0) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=2, tasks=20) as site:
+        yield site
 
 
 @pytest.fixture
-async def visitor(cluster: DemoCluster) -> AsyncIterator[Visitor]:
+async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
     async with visit(cluster) as one:
         yield one
 
@@ -56,28 +59,28 @@ async def test_page_is_built_in_the_language_of_the_browser(visitor: Visitor) ->
 
 class TestNodes:
     async def test_node_is_drained_after_confirmation_and_undo_reverts_it(
-        self, cluster: DemoCluster, visitor: Visitor
+        self, cluster: BusySite, visitor: Visitor
     ) -> None:
-        node = cluster.nodes[0]
+        node = cluster.nodes[0].me
         await visitor.open("/nodes")
         await visitor.emit(NodeCards, "action", {"action": "drain", "id": node.id})
         assert node.name in (await visitor.shown(Dialog)).props["heading"]
         await visitor.emit(Dialog, "confirm", {"within": "3600"})
         toast = await visitor.toast(f"Draining {node.name}")
-        assert cluster.write_requests[-1] == ("POST", f"/nodes/{node.id}/drain", {"finish_within": 3600.0})
+        assert cluster.state.members[node.id].drain_until == cluster.site.clock.now() + 3_600_000
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
         await visitor.emit(AppFrame, "undo", toast["id"])
-        await until(lambda: cluster.write_requests[-1][1].endswith("/undrain"), "draining is undone")
+        await until(lambda: cluster.state.members[node.id].drain_until is None, "draining is undone")
 
-    async def test_dialogs_do_not_pile_up(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_dialogs_do_not_pile_up(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/nodes")
-        for node in [cluster.nodes[0]] * 2 * MAX_OPEN + [cluster.nodes[1]]:
+        for node in [cluster.nodes[0].me] * 2 * MAX_OPEN + [cluster.nodes[1].me]:
             await visitor.emit(NodeCards, "action", {"action": "drain", "id": node.id})
         await until(lambda: any(node.name in one.props["heading"] for one in visitor.all(Dialog)), "the last is open")
         assert len(visitor.all(Dialog)) == MAX_OPEN
 
-    async def test_invalid_limit_is_reported_in_the_dialog(self, cluster: DemoCluster, visitor: Visitor) -> None:
-        node = cluster.nodes[1]
+    async def test_invalid_limit_is_reported_in_the_dialog(self, cluster: BusySite, visitor: Visitor) -> None:
+        node = cluster.nodes[1].me
         await visitor.open(f"/nodes/{node.name}")
         await visitor.emit(NodeHeader, "action", {"action": "limits", "id": node.id})
         values = {field["name"]: field["value"] for field in (await visitor.shown(Dialog)).props["fields"]}
@@ -85,21 +88,23 @@ class TestNodes:
         await until(lambda: visitor.one(Dialog).props["errorField"] == "download_limit", "the field is marked")
         await visitor.emit(Dialog, "confirm", values | {"download_limit": "20 MB/s"})
         await visitor.toast(f"Limits of {node.name} saved")
-        assert cluster.write_requests[-1][2] == {"download_limit": 20_000_000}
+        assert cluster.state.members[node.id].limits == NodeLimits(download_limit=20_000_000)
 
-    async def test_error_of_the_node_is_shown_in_the_dialog(self, cluster: DemoCluster, visitor: Visitor) -> None:
-        node = cluster.nodes[1]
+    async def test_error_of_the_node_is_shown_in_the_dialog(self, cluster: BusySite, visitor: Visitor) -> None:
+        node = cluster.nodes[1].me
         await visitor.open("/nodes")
         await visitor.emit(NodeCards, "action", {"action": "remove", "id": node.id})
         await visitor.emit(Dialog, "confirm", {"force": False})
-        await until(lambda: "Drain it" in visitor.one(Dialog).props["error"], "the error is shown")
+        await until(lambda: "Stop it first" in visitor.one(Dialog).props["error"], "the error is shown")
         await visitor.emit(Dialog, "confirm", {"force": True})
         await visitor.toast(f"{node.name} removed from the cluster")
+        assert node.id not in cluster.state.members
 
-    async def test_leadership_is_transferred(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_leadership_is_transferred(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/nodes")
-        await visitor.emit(NodeCards, "action", {"action": "make_leader", "id": cluster.nodes[0].id})
+        await visitor.emit(NodeCards, "action", {"action": "make_leader", "id": cluster.nodes[1].me.id})
         await visitor.toast("the leader")
+        assert cluster.site.leader() is cluster.nodes[1]
 
     async def test_unknown_node_is_reported(self, visitor: Visitor) -> None:
         await visitor.open("/nodes/nobody")
@@ -108,8 +113,8 @@ class TestNodes:
 
 
 class TestActivity:
-    async def test_older_events_are_loaded_by_kind(self, cluster: DemoCluster, visitor: Visitor) -> None:
-        cluster.elect(1)
+    async def test_older_events_are_loaded_by_kind(self, cluster: BusySite, visitor: Visitor) -> None:
+        await cluster.elect(cluster.nodes[1])
         await visitor.open("/activity")
         await visitor.emit(Activity, "older", {"show": "leader", "node": "", "before": None, "key": "leader|"})
         message = await visitor.message("older_events")
@@ -118,25 +123,24 @@ class TestActivity:
 
 
 class TestSettings:
-    async def test_settings_are_loaded_and_saved(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_settings_are_loaded_and_saved(self, cluster: BusySite, visitor: Visitor) -> None:
+        before = cluster.state.settings
         await visitor.open("/settings")
         await visitor.emit(SettingsForm, "load")
         await until(lambda: visitor.one(SettingsForm).props["values"], "the settings are shown")
         await visitor.emit(SettingsForm, "save", {"strategy": "round_robin", "min_free": "2 GB"})
         await visitor.toast("Settings saved")
-        assert cluster.write_requests[-1] == (
-            "PATCH",
-            "/settings",
-            {"strategy": "round_robin", "min_free": 2_000_000_000},
+        assert cluster.state.settings == msgspec.structs.replace(
+            before, strategy=Strategy.ROUND_ROBIN, min_free=2 * 10**9
         )
         assert visitor.one(SettingsForm).props["values"]["min_free"] == "2 GB"
 
-    async def test_invalid_setting_is_marked_and_nothing_is_saved(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_invalid_setting_is_marked_and_nothing_is_saved(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/settings")
         await visitor.emit(SettingsForm, "save", {"node_timeout": "a while"})
         form = visitor.one(SettingsForm)
         await until(lambda: form.props["errorField"] == "node_timeout", "the field is marked")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
 
 class TestServer:
@@ -169,9 +173,9 @@ class TestServer:
         assert (answer.status_code, answer.text) == (200, "ok\n")
         assert not Client.instances
 
-    async def test_text_of_users_is_never_a_key_of_props(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_text_of_users_is_never_a_key_of_props(self, cluster: BusySite, visitor: Visitor) -> None:
         """NiceGUI evaluates the value if the key begins with a colon."""
-        cluster.settings = msgspec.structs.replace(cluster.settings, origin_limits={":onclick": 1})
+        await cluster.site.commit(UpdateSettings(ClusterSettings(origin_limits={":onclick": 1})))
         await visitor.open("/settings")
         await visitor.emit(SettingsForm, "load")
         form = visitor.one(SettingsForm)

@@ -9,71 +9,78 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
 from ariacluster.protocol.resources import HistoryEntry, StatusResource
+from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings
 from ariacluster_ui.presenters.allowed_actions import matching_filter
 from ariacluster_ui.presenters.files import file_query
-from tests.support.demo_world import World
+from tests.support.fake_site import FakeSite
 from tests.support.resources import node
 
 
-@pytest.fixture(scope="module")
-def world() -> World:
-    return World(nodes=5, tasks=120)
+@pytest.fixture
+async def cluster_status() -> ClusterStatus:
+    """Of five healthy nodes, of which `c` is the leader."""
+    site = FakeSite()
+    [leader, *_] = await site.up("cabde")
+    site.report_from(*"abcde")
+    return leader.cluster_status
 
 
-def status(world: World, **changes: object) -> StatusResource:
-    return msgspec.structs.replace(world.status(), **changes)
+@pytest.fixture
+def status(cluster_status: ClusterStatus) -> StatusResource:
+    return cluster_status.status()
 
 
 class TestSummary:
-    def test_nodes_slots_and_leader(self, world: World) -> None:
-        summary = cluster.summary(world.status(), {one.id: one for one in world.nodes})
+    def test_nodes_slots_and_leader(self, cluster_status: ClusterStatus) -> None:
+        summary = cluster.summary(cluster_status.status(), {one.id: one for one in cluster_status.nodes()})
         assert summary["nodes_online"] == summary["nodes_total"] == 5
-        assert summary["slots_total"] == sum(one.total_slots for one in world.nodes)
-        assert summary["leader"]["name"] == world.nodes[2].name
+        assert summary["slots_total"] == sum(one.total_slots for one in cluster_status.nodes())
+        assert summary["leader"]["name"] == "c"
 
-    def test_offline_nodes_and_witnesses_have_no_slots_and_disk_space(self, world: World) -> None:
+    def test_offline_nodes_and_witnesses_have_no_slots_and_disk_space(self, status: StatusResource) -> None:
         alpha, beta, gamma = node("alpha"), node("beta", status="offline"), node("gamma", witness=True, total_slots=0)
-        summary = cluster.summary(world.status(), {one.id: one for one in (alpha, beta, gamma)})
+        summary = cluster.summary(status, {one.id: one for one in (alpha, beta, gamma)})
         assert summary["slots_total"] == alpha.total_slots
         assert summary["disk_free"] == alpha.disk_free
         assert (summary["nodes_online"], summary["nodes_total"]) == (2, 3)
 
 
 class TestProblems:
-    def test_healthy_cluster_has_none(self, world: World) -> None:
-        assert cluster.problems(world.status(), {one.id: one for one in world.nodes}) == []
+    def test_healthy_cluster_has_none(self, cluster_status: ClusterStatus) -> None:
+        assert cluster.problems(cluster_status.status(), {one.id: one for one in cluster_status.nodes()}) == []
 
     @pytest.mark.parametrize(
         ("quorum", "keys"),
         [(False, ["problem.no_quorum", "problem.offline_no_quorum"]), (True, ["problem.no_leader", "problem.offline"])],
     )
-    def test_missing_leader_comes_first(self, world: World, quorum: bool, keys: list[str]) -> None:
-        now = world.status()
-        leaderless = msgspec.structs.replace(now.cluster, leader=None, has_quorum=quorum)
-        found = cluster.problems(status(world, cluster=leaderless), {"id-a": node("a", status="offline")})
+    def test_missing_leader_comes_first(self, status: StatusResource, quorum: bool, keys: list[str]) -> None:
+        leaderless = msgspec.structs.replace(status.cluster, leader=None, has_quorum=quorum)
+        found = cluster.problems(
+            msgspec.structs.replace(status, cluster=leaderless), {"id-a": node("a", status="offline")}
+        )
         assert [one["tone"] for one in found] == ["error", "error"]
         assert [one["key"] for one in found] == keys
 
-    def test_offline_node_is_linked(self, world: World) -> None:
-        [problem] = cluster.problems(world.status(), {"id-nas": node("nas", status="offline")})
+    def test_offline_node_is_linked(self, status: StatusResource) -> None:
+        [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
         assert (problem["name"], problem["to"], problem["values"]) == ("nas", "/nodes/id-nas", {"node": "nas"})
 
-    def test_several_offline_nodes_are_one_problem(self, world: World) -> None:
+    def test_several_offline_nodes_are_one_problem(self, status: StatusResource) -> None:
         offline = {f"id-{i}": node(f"n{i}", status="offline") for i in range(6)}
-        [problem] = cluster.problems(world.status(), offline)
+        [problem] = cluster.problems(status, offline)
         assert problem["values"] == {"n": 6, "nodes": ["n0", "n1", "n2", "n3", "n4", "n5"]}
 
-    def test_sentence_of_the_node_links_to_the_node_it_is_about(self, world: World) -> None:
+    def test_sentence_of_the_node_links_to_the_node_it_is_about(self, status: StatusResource) -> None:
         members = {"id-nas": node("nas"), "id-nas2": node("nas 2")}
         sentences = ["nas 2 takes no tasks: the disk is full.", "Run `ariacluster cluster recover`."]
-        about_node, about_cluster = cluster.problems(status(world, problems=sentences), members)
+        about_node, about_cluster = cluster.problems(msgspec.structs.replace(status, problems=sentences), members)
         assert about_node["to"] == "/nodes/id-nas 2"
         assert (about_cluster["to"], about_cluster["text"]) == (None, "Run ariacluster cluster recover.")
 
-    def test_only_the_first_problems_are_listed(self, world: World) -> None:
-        found = cluster.problems(status(world, problems=[f"Problem {i}." for i in range(9)]), {})
+    def test_only_the_first_problems_are_listed(self, status: StatusResource) -> None:
+        found = cluster.problems(msgspec.structs.replace(status, problems=[f"Problem {i}." for i in range(9)]), {})
         assert len(found) == cluster.MAX_PROBLEMS
         assert (found[-1]["key"], found[-1]["values"]) == ("problem.more", {"n": 4})
 

@@ -9,7 +9,7 @@ from ariacluster.protocol import events
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_ui.push import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store
-from tests.support.demo_world import World
+from tests.support.fake_site import FakeSite
 from tests.support.resources import node, running, task
 
 
@@ -64,6 +64,11 @@ def all_nodes(*nodes: Any) -> events.Nodes:
     return events.Nodes(nodes=[msgspec.to_builtins(one) for one in nodes], whole=True)
 
 
+async def summary(fastest: int) -> events.Summary:
+    [only] = await FakeSite().up("a")
+    return events.Summary(status=only.cluster_status.status(), top=[task(n, **running(1, 2)) for n in range(fastest)])
+
+
 async def test_only_changes_are_pushed(store: Store, publisher: Publisher, tab: Tab, client: FakeClient) -> None:
     await store.handle(all_nodes(node("a"), node("b")))
     publisher.publish()
@@ -110,7 +115,7 @@ async def test_history_entry_is_pushed_once(store: Store, publisher: Publisher, 
 
 async def test_snapshot_is_encoded_once_per_push(store: Store, publisher: Publisher) -> None:
     await store.handle(all_nodes(node("a", download_speed=4_200_400)))
-    await store.handle(events.Summary(status=World(nodes=1, tasks=9).status(), top=[task(1, **running(1, 2))]))
+    await store.handle(await summary(1))
     store.record_speeds()
     publisher.publish()
     first = publisher.snapshot()
@@ -130,13 +135,12 @@ async def test_message_of_the_page_is_pushed_too(publisher: Publisher, tab: Tab,
 
 
 async def test_push_for_64_nodes_is_small(store: Store, publisher: Publisher, tab: Tab, client: FakeClient) -> None:
-    world = World(nodes=64, tasks=2000)
-    await store.handle(all_nodes(*world.nodes))
-    await store.handle(events.Summary(status=world.status(), top=world.top(8)))
-    publisher.publish()
-    world.step()
-    await store.handle(all_nodes(*world.nodes))
-    publisher.publish()
+    await store.handle(await summary(8))
+    for n in (1, 2):
+        speeds = {"download_speed": n * 123_456_789, "upload_speed": n * 12_345_678}
+        load = {"used_slots": n, "cpu_usage": n * 23.4, "disk_free": n * 812_000_000_000, "uptime": n * 93_784.0}
+        await store.handle(all_nodes(*(node(f"number-{number:06}", **speeds, **load) for number in range(64))))
+        publisher.publish()
     assert len(client.scripts[-1]) < 12_000
 
 

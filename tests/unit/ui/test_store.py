@@ -16,7 +16,7 @@ from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
 from ariacluster_node.api.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
-from tests.support.demo_world import World
+from tests.support.fake_site import FakeSite
 from tests.support.processes import until
 from tests.support.resources import node, running, task
 from tests.support.serving import served
@@ -79,6 +79,11 @@ def all_nodes(*nodes: Any) -> events.Nodes:
     return events.Nodes(nodes=[msgspec.to_builtins(one) for one in nodes], whole=True)
 
 
+async def summary(**changes: Any) -> events.Summary:
+    [only] = await FakeSite().up("a")
+    return events.Summary(status=msgspec.structs.replace(only.cluster_status.status(), **changes))
+
+
 def tasks_event(*tasks: TaskResource) -> events.Tasks:
     return events.Tasks(tasks=[msgspec.to_builtins(one) for one in tasks])
 
@@ -125,17 +130,17 @@ class TestStore:
         assert not store.connected
         assert store.error == "the connection was refused"
         assert store.age == 12
-        await store.handle(events.Summary(status=World(nodes=1, tasks=1).status()))
+        await store.handle(await summary())
         assert store.connected and store.age is None
 
     async def test_speeds_are_zero_without_a_connection(self, store: Store) -> None:
         await store.handle(all_nodes(node("a", download_speed=5)))
-        await store.handle(events.Summary(status=World(nodes=1, tasks=9).status()))
+        await store.handle(await summary(download_speed=5))
         store.record_speeds()
         await store.handle(Disconnected("gone"))
         store.record_speeds()
         assert store.speeds.row("id-a") == [5, 0]
-        assert store.speeds.row(TOTAL_DOWN)[1] == 0
+        assert store.speeds.row(TOTAL_DOWN) == [5, 0]
 
     async def test_tasks_of_all_tabs_are_watched(self, store: Store, stream: SilentStream) -> None:
         await store.watch("tab 1", ["b", "a"])

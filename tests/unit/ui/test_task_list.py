@@ -2,14 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import TaskState, name_of
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
+from ariacluster_node.state.commands import Cancel
 from ariacluster_ui import app
 from ariacluster_ui.actions import confirm_and_undo, pending_removals
 from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
@@ -18,12 +18,13 @@ from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, matching_filter
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
-from tests.support.demo_cluster import DemoCluster
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit
 
 STATES = {state.value for state in TaskState}
+UNFINISHED = {"pending", "queued", "downloading"}
 
 
 class TestRows:
@@ -112,13 +113,13 @@ class TestMatchingFilter:
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=3, tasks=200, time_scale=0) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=2, tasks=100) as site:
+        yield site
 
 
 @pytest.fixture
-async def visitor(cluster: DemoCluster) -> AsyncIterator[Visitor]:
+async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
     async with visit(cluster) as one:
         await one.open("/tasks")
         yield one
@@ -140,14 +141,10 @@ async def run(visitor: Visitor, action: str, ids: list[str] | None = None, *, re
     await visitor.emit(TaskList, "action", event)
 
 
-def ids_of(cluster: DemoCluster, status: str) -> list[str]:
-    return [row.id for row in cluster.tasks.values() if row.status == status]
-
-
 class TestList:
-    async def test_page_has_rows_and_the_total(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_page_has_rows_and_the_total(self, cluster: BusySite, visitor: Visitor) -> None:
         page = await show(visitor, show="completed", sort="name", page="2")
-        assert page["total"] == len(ids_of(cluster, "completed")) > PAGE_SIZE
+        assert page["total"] == len(cluster.ids("completed")) > PAGE_SIZE
         assert (page["new_view"], page["first"]) == (True, PAGE_SIZE)
         assert page["ids"] == [row["id"] for row in page["rows"]]
         assert {row["status"] for row in page["rows"]} == {"completed"}
@@ -158,37 +155,38 @@ class TestList:
         await visitor.go("/activity")
         await until(lambda: not visitor.store.tasks, "they are no longer watched")
 
-    async def test_changes_of_rows_are_pushed(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_changes_of_rows_are_pushed(self, cluster: BusySite, visitor: Visitor) -> None:
         page = await show(visitor, show="downloading")
         await until(lambda: visitor.store.tasks, "the tasks are watched")
-        cluster.step()
-        await until(lambda: any("tasks_changed" in code for code in visitor.scripts), "a push with changes")
-        push = next(code for code in visitor.scripts if "tasks_changed" in code)
-        assert page["ids"][0] in push and page["rows"][0]["name"] not in push, "the browser has the name"
+        await cluster.step()
+        row = page["rows"][0]
+        [push, *_] = await until(
+            lambda: [code for code in visitor.scripts if "tasks_changed" in code and row["id"] in code], "its change"
+        )
+        assert row["name"] not in push, "the browser has the name"
 
     async def test_refresh_sends_only_new_rows(
-        self, cluster: DemoCluster, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(task_list, "REFRESH_S", 0.1)
         await visitor.go("/")
         await visitor.go("/tasks")
         await show(visitor, show="failed")
-        row = cluster.add("one-more.iso")
-        row.status = "failed"
-        cluster.step()
+        added = await cluster.download("one-more.iso")
+        await cluster.site.fail(added.id)
         await until(lambda: visitor.messages("tasks_page")[-1]["new_view"] is False, "the list is refreshed")
         page = visitor.messages("tasks_page")[-1]
         assert [one["name"] for one in page["rows"]] == ["one-more.iso"]
-        assert page["ids"][0] == row.id
+        assert page["ids"][0] == added.id
 
-    async def test_error_of_the_node_is_shown(self, cluster: DemoCluster, visitor: Visitor) -> None:
-        await cluster.stop()
+    async def test_error_of_the_node_is_shown(self, cluster: BusySite, visitor: Visitor) -> None:
+        await cluster.api.stop()
         visitor.store.client.deadline = 0.2
         assert (await show(visitor))["error"]
-        await cluster.start()
+        await cluster.api.start()
 
     async def test_overtaken_response_is_ignored(
-        self, cluster: DemoCluster, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         before = await show(visitor, show="downloading")
         client, respond = visitor.store.client, asyncio.Event()
@@ -216,104 +214,102 @@ class TestList:
 
 
 class TestListActions:
-    async def test_pause_is_reported_and_undone(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_pause_is_reported_and_undone(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor, show="downloading")
-        ids = ids_of(cluster, "downloading")[:3]
+        ids = cluster.ids("downloading")[:3]
         await run(visitor, "pause", ids, request=7)
         toast = await visitor.toast("3 downloads paused")
-        assert {cluster.tasks[one].status for one in ids} == {"paused"}
+        assert {cluster.state.tasks[one].state for one in ids} == {"paused"}
         assert (await visitor.message("action_done"))["request"] == 7
         await visitor.emit(AppFrame, "undo", toast["id"])
-        await until(lambda: {cluster.tasks[one].status for one in ids} == {"pending"}, "they are resumed")
+        await until(lambda: {cluster.state.tasks[one].state for one in ids} <= UNFINISHED, "they are resumed")
 
-    async def test_result_is_not_reverted_by_late_events(self, cluster: DemoCluster, visitor: Visitor) -> None:
-        [one, *_] = (await show(visitor, q=cluster.tasks[ids_of(cluster, "downloading")[0]].name))["ids"]
+    async def test_result_is_not_reverted_by_late_events(self, cluster: BusySite, visitor: Visitor) -> None:
+        one = cluster.ids("downloading")[0]
+        await show(visitor, q=name_of(cluster.state.tasks[one]))
         await until(lambda: one in visitor.store.tasks, "the task is watched")
-        await run(visitor, "pause", [one])
-        await visitor.toast("1 download paused")
-        await visitor.message("action_done")
-        assert visitor.messages("tasks_page")[-1]["rows"][0]["status"] == "paused"
-        assert visitor.store.tasks[one].status == "downloading", "there was no event yet"
-        await visitor.pushes(2)
-        assert not any('"tasks_changed"' in code and '"status":"downloading"' in code for code in visitor.scripts)
-        cluster.tasks[one].status = "completed"
-        cluster.tasks[one].updated += timedelta(seconds=1)
-        cluster.step()
-        await until(lambda: any('"status":"completed"' in code for code in visitor.scripts), "the next event is shown")
+        with visitor.late_events():
+            await run(visitor, "pause", [one])
+            await visitor.toast("1 download paused")
+            await visitor.message("action_done")
+            assert visitor.messages("tasks_page")[-1]["rows"][0]["status"] == "paused"
+            assert visitor.store.tasks[one].status == "downloading", "there was no event yet"
+            await visitor.pushes(2)
+            assert not any('"tasks_changed"' in code and '"status":"downloading"' in code for code in visitor.scripts)
+        await cluster.site.commit(Cancel(one))
+        await until(lambda: any('"status":"canceled"' in code for code in visitor.scripts), "the next event is shown")
 
-    async def test_unchanged_tasks_are_reported_with_the_reason(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_unchanged_tasks_are_reported_with_the_reason(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
-        done, running = ids_of(cluster, "completed")[0], ids_of(cluster, "downloading")[0]
+        done, running = cluster.ids("completed")[0], cluster.ids("downloading")[0]
         await run(visitor, "pause", [done, running])
         await visitor.toast("1 download paused")
         error = await visitor.toast("1 not changed:")
         assert error["tone"] == "error" and "is completed" in error["text"]
 
-    async def test_failed_action_is_finished(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_failed_action_is_finished(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
-        cluster.refusals.append(Unavailable("There is no leader."))
-        await run(visitor, "pause", ids_of(cluster, "downloading"), request=9)
+        cluster.api.faults.append(Unavailable("There is no leader."))
+        await run(visitor, "pause", cluster.ids("downloading"), request=9)
         await visitor.toast("There is no leader.")
         assert (await visitor.message("action_done"))["request"] == 9
 
-    async def test_undo_resumes_only_what_was_paused(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_undo_resumes_only_what_was_paused(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
-        paused, running = ids_of(cluster, "paused"), len(ids_of(cluster, "downloading") + ids_of(cluster, "pending"))
+        paused, running = cluster.ids("paused"), len(cluster.ids(*UNFINISHED))
         await run(visitor, "pause")
         toast = await visitor.toast(f"{running} downloads paused")
         await visitor.emit(AppFrame, "undo", toast["id"])
-        await until(lambda: sorted(ids_of(cluster, "paused")) == sorted(paused), "the others are still paused")
+        await until(lambda: sorted(cluster.ids("paused")) == sorted(paused), "the others are still paused")
 
-    @pytest.mark.parametrize(
-        ("action", "status"), [("remove", "failed"), ("cancel", "pending"), ("delete", "completed")]
-    )
+    @pytest.mark.parametrize(("action", "tab"), [("remove", "failed"), ("cancel", "waiting"), ("delete", "completed")])
     async def test_final_action_on_everything_needs_confirmation(
-        self, cluster: DemoCluster, visitor: Visitor, action: str, status: str
+        self, cluster: BusySite, visitor: Visitor, action: str, tab: str
     ) -> None:
-        await show(visitor, show={"pending": "waiting"}.get(status, status))
-        ids, count = ids_of(cluster, status), len(cluster.tasks)
+        await show(visitor, show=tab)
+        ids, count = cluster.ids(*LIST_TABS[tab]), len(cluster.state.tasks)
         await run(visitor, action)
         dialog = await visitor.shown(Dialog)
         assert f"{len(ids)} downloads" in dialog.props["heading"]
         assert ("frees" in dialog.props["text"]) == (action == "delete")
-        assert len(cluster.tasks) == count
+        assert len(cluster.state.tasks) == count
         await visitor.emit(Dialog, "confirm", {})
-        await until(lambda: not ids_of(cluster, status), "it is done")
+        await until(lambda: not cluster.ids(*LIST_TABS[tab]), "it is done")
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
 
-    async def test_cancel_of_selected_tasks_needs_confirmation(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_cancel_of_selected_tasks_needs_confirmation(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
-        ids = ids_of(cluster, "downloading")[:2]
+        ids = cluster.ids("downloading")[:2]
         await run(visitor, "cancel", ids)
         assert (await visitor.shown(Dialog)).props["heading"] == "Cancel 2 downloads?"
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
         await visitor.emit(Dialog, "confirm", {})
-        await until(lambda: {cluster.tasks[one].status for one in ids} == {"canceled"}, "they are canceled")
+        await until(lambda: {cluster.state.tasks[one].state for one in ids} == {"canceled"}, "they are canceled")
 
-    async def test_closing_the_question_changes_nothing(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_closing_the_question_changes_nothing(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
         await run(visitor, "remove")
         await visitor.shown(Dialog)
         await visitor.emit(Dialog, "cancel")
         await until(lambda: not visitor.all(Dialog), "the dialog is closed")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
-    async def test_action_without_matching_tasks_is_reported(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_action_without_matching_tasks_is_reported(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor, show="completed")
         await run(visitor, "resume")
         await visitor.toast("None of these downloads is paused")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
     @pytest.mark.parametrize("action", ["", "explode", "__class__"])
-    async def test_unknown_action_is_ignored(self, cluster: DemoCluster, visitor: Visitor, action: str) -> None:
+    async def test_unknown_action_is_ignored(self, cluster: BusySite, visitor: Visitor, action: str) -> None:
         await show(visitor)
-        await run(visitor, action, ids_of(cluster, "downloading"))
+        await run(visitor, action, cluster.ids("downloading"))
         await visitor.message("action_done")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
-    async def test_move_opens_the_dialog_of_the_task(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_move_opens_the_dialog_of_the_task(self, cluster: BusySite, visitor: Visitor) -> None:
         await show(visitor)
-        await run(visitor, "move", [ids_of(cluster, "downloading")[0]])
+        await run(visitor, "move", [cluster.ids("downloading")[0]])
         assert "another node" in (await visitor.shown(Dialog)).props["heading"]
 
 
@@ -323,17 +319,18 @@ class TestPendingRemovals:
         monkeypatch.setattr(pending_removals, "DELAY_S", 0.5)
 
     async def test_task_is_hidden_at_once_and_removed_after_the_delay(
-        self, cluster: DemoCluster, visitor: Visitor
+        self, cluster: BusySite, visitor: Visitor
     ) -> None:
         before = await show(visitor, show="failed")
         removed = before["ids"][0]
+        others = cluster.state.tasks.keys() - {removed}
         await run(visitor, "remove", [removed])
         await visitor.toast("1 download removed")
         await until(lambda: removed not in visitor.messages("tasks_page")[-1]["ids"], "it is hidden")
         assert visitor.messages("tasks_page")[-1]["total"] == before["total"] - 1
-        await until(lambda: removed not in cluster.tasks, "it is removed")
-        body = {"action": "remove", "matching": {"ids": [removed]}}
-        assert cluster.write_requests == [("POST", "/tasks/bulk", body)]
+        await until(lambda: removed not in cluster.state.tasks, "it is removed")
+        assert cluster.api.writes == ["POST /tasks/bulk"]
+        assert cluster.state.tasks.keys() == others
 
     async def test_page_stays_full(self, visitor: Visitor) -> None:
         before = await show(visitor, show="completed")
@@ -341,17 +338,17 @@ class TestPendingRemovals:
         await visitor.toast("10 downloads removed")
         assert len(visitor.messages("tasks_page")[-1]["ids"]) == PAGE_SIZE
 
-    async def test_undo_restores_the_rows(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_undo_restores_the_rows(self, cluster: BusySite, visitor: Visitor) -> None:
         before = await show(visitor, show="failed")
         await run(visitor, "remove", before["ids"][:2])
         toast = await visitor.toast("2 downloads removed")
         await visitor.emit(AppFrame, "undo", toast["id"])
         await until(lambda: visitor.messages("tasks_page")[-1]["ids"] == before["ids"], "they are back")
         await until(lambda: not visitor.removing(), "no removal is pending")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
     async def test_task_stays_hidden_on_other_pages_and_back(
-        self, cluster: DemoCluster, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(pending_removals, "DELAY_S", 1.5)
         removed = (await show(visitor, show="failed"))["ids"][0]
@@ -361,52 +358,52 @@ class TestPendingRemovals:
         assert visitor.one(NodeCards) and visitor.one(PageHeader)
         await visitor.go("/tasks")
         assert removed not in (await show(visitor, number=2, show="failed"))["ids"]
-        await until(lambda: removed not in cluster.tasks, "it is removed")
+        await until(lambda: removed not in cluster.state.tasks, "it is removed")
 
-    async def test_failed_removal_is_reported_and_the_row_is_back(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_failed_removal_is_reported_and_the_row_is_back(self, cluster: BusySite, visitor: Visitor) -> None:
         before = await show(visitor, show="failed")
-        cluster.refusals.append(Unavailable("There is no leader."))
+        cluster.api.faults.append(Unavailable("There is no leader."))
         await run(visitor, "remove", before["ids"][:1])
         await visitor.toast("1 download was not removed. There is no leader.")
         await until(lambda: visitor.messages("tasks_page")[-1]["ids"] == before["ids"], "it is back")
 
-    async def test_late_undo_is_reported(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_late_undo_is_reported(self, cluster: BusySite, visitor: Visitor) -> None:
         before = await show(visitor, show="failed")
         await run(visitor, "remove", before["ids"][:1])
         toast = await visitor.toast("1 download removed")
-        await until(lambda: before["ids"][0] not in cluster.tasks, "it is removed")
+        await until(lambda: before["ids"][0] not in cluster.state.tasks, "it is removed")
         await until(lambda: not visitor.removing(), "no removal is pending")
         await visitor.emit(AppFrame, "undo", toast["id"])
         await visitor.toast("Too late")
 
-    async def test_undo_during_the_request_is_too_late(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_undo_during_the_request_is_too_late(self, cluster: BusySite, visitor: Visitor) -> None:
         removed = (await show(visitor, show="failed"))["ids"][0]
-        cluster.answering.clear()
+        cluster.site.consensus.depose()  # writes wait for a leader
         await run(visitor, "remove", [removed])
         toast = await visitor.toast("1 download removed")
-        await until(lambda: cluster.write_requests, "the request is sent")
+        await until(lambda: cluster.api.writes, "the request is sent")
         await visitor.emit(AppFrame, "undo", toast["id"])
         await visitor.toast("Too late")
         assert removed not in visitor.messages("tasks_page")[-1]["ids"]
-        cluster.answering.set()
-        await until(lambda: removed not in cluster.tasks, "it is removed")
+        await cluster.elect(cluster.nodes[0])
+        await until(lambda: removed not in cluster.state.tasks, "it is removed")
 
     async def test_removals_can_be_undone_after_a_reload(
-        self, cluster: DemoCluster, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+        self, cluster: BusySite, visitor: Visitor, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(pending_removals, "DELAY_S", 3600.0)
         before = await show(visitor, show="failed")
         await run(visitor, "remove", before["ids"][:1])
         await run(visitor, "remove", before["ids"][1:3])
         await visitor.toast("2 downloads removed")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
         visitor.disconnect()
         await visitor.open("/tasks")
         assert (await show(visitor, number=2, show="failed"))["ids"] == before["ids"][3:]
         for toast in ("undo-1", "undo-2"):
             await visitor.emit(AppFrame, "undo", toast)
         await until(lambda: visitor.messages("tasks_page")[-1]["ids"] == before["ids"], "they are back")
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
 
     def test_undo_is_shown_for_less_than_the_delay(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.undo()
@@ -427,21 +424,19 @@ class TestShutdown:
         await visitor.toast("1 download removed")
         return removed
 
-    async def test_removal_is_sent_before_the_end(self, cluster: DemoCluster) -> None:
+    async def test_removal_is_sent_before_the_end(self, cluster: BusySite) -> None:
         async with visit(cluster) as visitor:
             removed = await self.remove_one(visitor)
-            assert cluster.write_requests == []
-        assert removed not in cluster.tasks
+            assert cluster.api.writes == []
+        assert removed not in cluster.state.tasks
 
-    async def test_silent_node_does_not_delay_the_end(
-        self, cluster: DemoCluster, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_silent_node_does_not_delay_the_end(self, cluster: BusySite, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(app, "CLOSE_TIMEOUT_S", 0.2)
         async with visit(cluster) as visitor:
             await self.remove_one(visitor)
-            cluster.answering.clear()
-        assert cluster.write_requests
-        cluster.answering.set()
+            cluster.site.consensus.depose()  # writes wait for a leader
+        assert cluster.api.writes
+        await cluster.elect(cluster.nodes[0])
 
 
 def test_many_ids_are_sent_in_parts() -> None:

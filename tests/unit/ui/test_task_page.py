@@ -2,14 +2,13 @@
 
 from collections.abc import AsyncIterator
 
-import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol.problems import Problem
 from ariacluster.protocol.requests import TaskPatch
-from ariacluster.protocol.resources import BatchItem, LiveFile, LiveResource
+from ariacluster.protocol.resources import BatchItem, LiveFile, LiveResource, TaskResource
 from ariacluster_ui.actions.submit_downloads import parse_options
 from ariacluster_ui.actions.task_dialogs import parse_changes, parse_tags
 from ariacluster_ui.components import AddDownloads, AppFrame, EmptyState, PageHeader, TaskDetail
@@ -17,8 +16,7 @@ from ariacluster_ui.dialog import Dialog
 from ariacluster_ui.presenters.link_check import check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.tasks import MAX_CELLS, MAX_FILES, detail_row, kind_of, live_row, piece_cells
 from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads
-from tests.support.demo_cluster import DemoCluster
-from tests.support.demo_world import Row
+from tests.support.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.resources import failed, running, task
 from tests.support.torrent import bencode, padded
@@ -142,76 +140,80 @@ class TestUploads:
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[DemoCluster]:
-    async with DemoCluster(nodes=3, tasks=50, time_scale=0) as demo_cluster:
-        yield demo_cluster
+async def cluster() -> AsyncIterator[BusySite]:
+    async with busy_site(nodes=2, tasks=20) as site:
+        yield site
 
 
 @pytest.fixture
-async def visitor(cluster: DemoCluster) -> AsyncIterator[Visitor]:
+async def visitor(cluster: BusySite) -> AsyncIterator[Visitor]:
     async with visit(cluster) as one:
         yield one
 
 
 @pytest.fixture
-def row(cluster: DemoCluster) -> Row:
+def row(cluster: BusySite) -> TaskResource:
     """A running download."""
-    return next(iter(cluster.active.values()))
+    return next(one for one in cluster.site.tasks() if one.status == "downloading")
 
 
-async def open_task(visitor: Visitor, row: Row) -> None:
+async def open_task(visitor: Visitor, row: TaskResource) -> None:
     await visitor.open(f"/tasks/{row.id}")
     await until(lambda: visitor.one(PageHeader).props["title"] == row.name, "the task is loaded")
 
 
 class TestPage:
-    async def test_pause_is_reported_and_undone(self, cluster: DemoCluster, visitor: Visitor, row: Row) -> None:
+    async def test_pause_is_reported_and_undone(self, cluster: BusySite, visitor: Visitor, row: TaskResource) -> None:
         await open_task(visitor, row)
         assert (await visitor.message("task_live"))["row"]["pieces"] == 960
         await visitor.emit(TaskDetail, "action", {"action": "pause"})
         toast = await visitor.toast(f"{row.name} paused")
-        assert cluster.write_requests[-1][1] == f"/tasks/{row.id}/pause"
+        assert row.id in cluster.ids("paused")
         await visitor.emit(AppFrame, "undo", toast["id"])
-        await until(lambda: cluster.write_requests[-1][1].endswith("/resume"), "the pause is undone")
+        await until(lambda: row.id in cluster.ids("pending", "queued", "downloading"), "the pause is undone")
 
-    async def test_result_of_an_action_is_not_reverted_by_late_events(self, visitor: Visitor, row: Row) -> None:
+    async def test_result_of_an_action_is_not_reverted_by_late_events(
+        self, visitor: Visitor, row: TaskResource
+    ) -> None:
         await visitor.open(f"/tasks/{row.id}")
         await until(lambda: row.id in visitor.store.tasks, "the task is watched")
         await visitor.pushes()
         visitor.scripts.clear()
-        await visitor.emit(TaskDetail, "action", {"action": "pause"})
-        assert (await visitor.message("task"))["row"]["status"] == "paused"
-        assert visitor.store.tasks[row.id].status == "downloading", "there was no event yet"
-        await visitor.pushes(2)
-        assert not any('"status":"downloading"' in code for code in visitor.scripts if '"type":"task"' in code)
+        with visitor.late_events():
+            await visitor.emit(TaskDetail, "action", {"action": "pause"})
+            assert (await visitor.message("task"))["row"]["status"] == "paused"
+            assert visitor.store.tasks[row.id].status == "downloading", "there was no event yet"
+            await visitor.pushes(2)
+            assert not any('"status":"downloading"' in code for code in visitor.scripts if '"type":"task"' in code)
 
     async def test_error_of_the_node_is_shown_in_the_dialog(
-        self, cluster: DemoCluster, visitor: Visitor, row: Row
+        self, cluster: BusySite, visitor: Visitor, row: TaskResource
     ) -> None:
         await open_task(visitor, row)
-        cluster.refusals.append(Unavailable("There is no leader."))
+        cluster.api.faults.append(Unavailable("There is no leader."))
         await visitor.emit(TaskDetail, "action", {"action": "cancel"})
         await visitor.emit(Dialog, "confirm", {})
         await until(lambda: visitor.one(Dialog).props["error"] == "There is no leader.", "the error is shown")
 
     async def test_messages_are_sent_again_when_the_component_is_ready(
-        self, cluster: DemoCluster, visitor: Visitor
+        self, cluster: BusySite, visitor: Visitor
     ) -> None:
-        done = next(row for row in cluster.tasks.values() if row.status == "completed")
-        await visitor.open(f"/tasks/{done.id}")
+        done = cluster.ids("completed")[0]
+        await visitor.open(f"/tasks/{done}")
         await visitor.message("task_history")
         visitor.scripts.clear()
         await visitor.emit(TaskDetail, "ready")
-        assert (await visitor.message("task"))["row"]["id"] == done.id
+        assert (await visitor.message("task"))["row"]["id"] == done
         await visitor.message("task_history")
 
-    async def test_share_shows_link_and_qr_code(self, visitor: Visitor, row: Row) -> None:
+    async def test_share_shows_link_and_qr_code(self, cluster: BusySite, visitor: Visitor, row: TaskResource) -> None:
+        await cluster.site.complete(row.id)
         await open_task(visitor, row)
         await visitor.emit(TaskDetail, "action", {"action": "share"})
         await visitor.emit(Dialog, "confirm", {"lifetime": "hour"})
         await until(lambda: [one.props["heading"] for one in visitor.all(Dialog)] == ["Link to the files"], "the link")
         [field] = visitor.one(Dialog).props["fields"]
-        assert field["value"].startswith("http://nas:8000/share/")
+        assert field["value"].startswith("http://atlas:8000/share/")
         assert field["image"].startswith("data:image/svg+xml")
 
     async def test_unknown_download_is_reported(self, visitor: Visitor) -> None:
@@ -226,15 +228,15 @@ class TestPage:
             ("remove", {}, "DELETE", ""),
             ("cancel", {}, "POST", "/cancel"),
             ("share", {"lifetime": "revoke"}, "DELETE", "/share"),
-            ("copy", {"node": "id-beta"}, "POST", "/copy"),
-            ("move", {"node": "id-beta"}, "POST", "/move"),
+            ("copy", {"node": "borealis"}, "POST", "/copy"),
+            ("move", {"node": "borealis"}, "POST", "/move"),
         ],
     )
     async def test_action_with_a_dialog_waits_for_the_user(
         self,
-        cluster: DemoCluster,
+        cluster: BusySite,
         visitor: Visitor,
-        row: Row,
+        row: TaskResource,
         action: str,
         values: dict[str, str],
         method: str,
@@ -243,10 +245,10 @@ class TestPage:
         await open_task(visitor, row)
         await visitor.emit(TaskDetail, "action", {"action": action})
         await visitor.shown(Dialog)
-        assert cluster.write_requests == []
+        assert cluster.api.writes == []
         await visitor.emit(Dialog, "confirm", values)
         await until(
-            lambda: cluster.write_requests and cluster.write_requests[-1][:2] == (method, f"/tasks/{row.id}{path}"),
+            lambda: [one.partition("?")[0] for one in cluster.api.writes] == [f"{method} /tasks/{row.id}{path}"],
             "it is sent",
         )
 
@@ -258,18 +260,20 @@ class TestAddDialog:
         message = await visitor.message("links_checked")
         assert (message["request"], message["links"], message["invalid"]) == (7, 1, 1)
 
-    async def test_links_are_added_and_undo_removes_them(self, cluster: DemoCluster, visitor: Visitor) -> None:
+    async def test_links_are_added_and_undo_removes_them(self, cluster: BusySite, visitor: Visitor) -> None:
         await visitor.open("/")
         form = {"text": "http://a.example/x\nhttp://b.example/y", "values": {"tags": "gpu=yes", "paused": True}}
         await visitor.emit(AddDownloads, "submit", form | {"key": "k"})
         message = await visitor.message("add_result")
         assert (message["added"], message["rejected"]) == (2, [])
-        method, path, body = cluster.write_requests[0]
-        assert (method, path) == ("POST", "/tasks/import")
-        assert msgspec.to_builtins(body)["defaults"]["paused"] is True
+        assert cluster.api.writes == ["POST /tasks/import"]
+        added = cluster.site.tasks()[20:]
+        assert [(one.name, one.status, one.tags) for one in added] == [
+            (name, "paused", {"gpu": "yes"}) for name in "xy"
+        ]
         toast = await visitor.toast("2 downloads added")
         await visitor.emit(AppFrame, "undo", toast["id"])
-        await until(lambda: cluster.write_requests[-1][1] == "/tasks/bulk", "they are removed")
+        await until(lambda: len(cluster.state.tasks) == 20, "they are removed")
 
     async def test_empty_form_and_expired_file_are_reported(self, visitor: Visitor) -> None:
         await visitor.open("/")
