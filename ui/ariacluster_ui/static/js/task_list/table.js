@@ -61,6 +61,7 @@ export default {
   unmounted() {
     this.unsubscribe();
     clearTimeout(this.pressTimer);
+    clearTimeout(this.orderTimer);
     removePreview();
     document.body.classList.remove("ac-has-selection");
   },
@@ -199,7 +200,7 @@ export default {
       const tasks = Object.fromEntries(message.ids.map((id) => [id, before[id]]));
       for (const row of message.rows) tasks[row.id] = Object.assign(tasks[row.id] || {}, row);
       const ids = message.ids.filter((id) => tasks[id]);
-      this.ids = !message.new_view && this.inUse() ? this.keepOrder(ids) : ids;
+      this.showOrder(ids, !message.new_view && this.inUse());
       this.tasks = tasks;
       this.total = message.total;
       this.first = message.first;
@@ -219,9 +220,13 @@ export default {
     inUse() {
       return this.selectedCount > 0 || !!this.menu || performance.now() - this.lastPointer < KEEP_ORDER_MS;
     },
-    keepOrder(ids) {
-      const kept = this.ids.filter((id) => ids.includes(id));
-      return [...kept, ...ids.filter((id) => !kept.includes(id))];
+    showOrder(ids, keepPlaces) {
+      clearTimeout(this.orderTimer);
+      const kept = keepPlaces ? this.ids.filter((id) => ids.includes(id)) : [];
+      this.ids = [...kept, ...ids.filter((id) => !kept.includes(id))];
+      // Python sends each order only once, so try again later.
+      if (this.ids.some((id, i) => id !== ids[i]))
+        this.orderTimer = setTimeout(() => this.showOrder(ids, this.inUse()), KEEP_ORDER_MS / 2);
     },
     forgetMissing() {
       if ([...this.selected].some((id) => !this.tasks[id]))
