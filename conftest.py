@@ -27,14 +27,14 @@ settings.register_profile(
 )
 settings.load_profile("tests")
 
-SLOW_FOLDERS = [Path(__file__).parent / "tests" / name for name in ("browser", "integration", "lab")]
+SLOW_FOLDERS = {Path(__file__).parent / "tests" / name for name in ("browser", "integration", "lab")}
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by these marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the tests in `SLOW_FOLDERS` as slow, except for the smoke tests."""
     for item in items:
-        if item.path.parent in SLOW_FOLDERS and not item.get_closest_marker("smoke"):
+        if not SLOW_FOLDERS.isdisjoint(item.path.parents) and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)
 
 

@@ -19,7 +19,7 @@ from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.state.commands import Register
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support.fake_site import WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
 
 NODES = 32
 DOWNLOADS = 10

@@ -8,9 +8,9 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser import chromium, visiting
-from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
-from tests.support.torrent import make_torrent
+from tests.support.fakes.busy_site import BusySite, busy_site
+from tests.support.servers.torrent import make_torrent
 
 pytestmark = pytest.mark.integration
 

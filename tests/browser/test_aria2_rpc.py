@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import nodes
 from tests.support.browser import chromium
-from tests.support.origin import serving
+from tests.support.servers.origin import serving
 
 pytestmark = pytest.mark.integration
 

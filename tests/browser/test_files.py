@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from tests.support import nodes, origin
+from tests.support import nodes
 from tests.support.browser import chromium, visiting
 from tests.support.demo import webapp
 from tests.support.processes import until
+from tests.support.servers import origin
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 

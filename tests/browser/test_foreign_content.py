@@ -12,9 +12,10 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Error
 
-from tests.support import lying_member, nodes, origin
+from tests.support import lying_member, nodes
 from tests.support.browser import chromium
 from tests.support.demo import webapp
+from tests.support.servers import origin
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 

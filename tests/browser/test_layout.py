@@ -8,8 +8,8 @@ from playwright.async_api import FloatRect, Locator, expect
 
 from ariacluster.units import format_size
 from tests.support.browser import LOAD_TIMEOUT_MS, PHONE, Watched, chromium, visiting
-from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
+from tests.support.fakes.busy_site import BusySite, busy_site
 
 pytestmark = pytest.mark.integration
 

@@ -12,9 +12,9 @@ from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
 from tests.support.nodes import Cluster, Node
-from tests.support.origin import Origin, serving
 from tests.support.processes import until
-from tests.support.torrent import Swarm, swarm
+from tests.support.servers.origin import Origin, serving
+from tests.support.servers.torrent import Swarm, swarm
 
 pytestmark = pytest.mark.integration
 

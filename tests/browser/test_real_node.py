@@ -10,11 +10,11 @@ from playwright.async_api import Page, expect
 from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.demo import webapp
-from tests.support.fake_notification_sender import webhook
+from tests.support.fakes.notification_sender import webhook
 from tests.support.nodes import Node
-from tests.support.origin import serving
 from tests.support.processes import until
-from tests.support.torrent import swarm
+from tests.support.servers.origin import serving
+from tests.support.servers.torrent import swarm
 
 pytestmark = pytest.mark.integration
 

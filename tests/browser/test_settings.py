@@ -9,8 +9,8 @@ import pytest
 from playwright.async_api import Browser, async_playwright, expect
 
 from tests.support.browser import FLAGS, LOAD_TIMEOUT_MS, Watched, chromium, find_chromium, visiting
-from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
+from tests.support.fakes.busy_site import BusySite, busy_site
 
 pytestmark = pytest.mark.integration
 

@@ -13,10 +13,10 @@ from ariacluster import units
 from ariacluster_ui.i18n import TEXTS
 from tests.support import ports
 from tests.support.browser import Theme, chromium, visiting
-from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
+from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
-from tests.support.stripping_proxy import stripping_proxy
+from tests.support.servers.stripping_proxy import stripping_proxy
 
 pytestmark = pytest.mark.integration
 

@@ -7,10 +7,10 @@ import pytest
 from playwright.async_api import Browser, expect
 
 from tests.support.browser import Theme, chromium, visiting
-from tests.support.busy_site import BusySite, busy_site
 from tests.support.demo import webapp
+from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
-from tests.support.torrent import bencode
+from tests.support.servers.torrent import bencode
 
 pytestmark = pytest.mark.integration
 

@@ -24,7 +24,7 @@ from ariacluster_node.worker.reconcile import (
     StopTransfer,
     Transfer,
 )
-from tests.support.node_model import NodeModel, result_of
+from tests.support.models.node import NodeModel, result_of
 
 from .timeline import describe_action
 

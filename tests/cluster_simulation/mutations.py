@@ -12,7 +12,7 @@ from ariacluster_node.state.commands import Refusal
 from ariacluster_node.storage.interface import StagingFolder
 from ariacluster_node.worker import reconcile
 from ariacluster_node.worker.reconcile import Action, AddDownload, StopTransfer
-from tests.support import node_model
+from tests.support.models import node as node_model
 
 
 class Mutation(NamedTuple):

@@ -26,11 +26,12 @@ from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Download, Job
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
-from tests.support import ftp, ports, serving
-from tests.support.origin import Origin, responding
-from tests.support.origin import serving as serving_origin
+from tests.support import ports
 from tests.support.processes import until
-from tests.support.torrent import Bencodable, bencode, make_hybrid
+from tests.support.servers import ftp, serving
+from tests.support.servers.origin import Origin, responding
+from tests.support.servers.origin import serving as serving_origin
+from tests.support.servers.torrent import Bencodable, bencode, make_hybrid
 
 pytestmark = pytest.mark.integration
 

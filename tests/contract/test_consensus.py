@@ -23,9 +23,9 @@ from ariacluster.domain.errors import (
 )
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus
-from tests.support.fake_consensus import FakeCluster, FakeConsensus
-from tests.support.ledger import BOOM, FOREIGN, Ledger
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.ports import free_port
+from tests.support.raft.ledger import BOOM, FOREIGN, Ledger
 
 KEY = b"k" * 32
 WITHIN_S = 15.0

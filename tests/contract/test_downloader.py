@@ -22,9 +22,9 @@ from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, 
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.aria2.resolver import Resolver
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from tests.support.fake_downloader import FakeDownloader
-from tests.support.origin import Origin, serving
+from tests.support.fakes.downloader import FakeDownloader
 from tests.support.processes import until
+from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, remove
 
 A, B, C = "00000000000000aa", "00000000000000bb", "00000000000000cc"

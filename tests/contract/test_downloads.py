@@ -20,7 +20,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.published_files import FileList
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
-from tests.support.fake_downloads import FakeDownloadStorage
+from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.single_calls import discard, publish
 
 A, B, C, NODE = "00000000000000aa", "00000000000000bb", "00000000000000cc", "00000000000000ee"

@@ -21,8 +21,8 @@ from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportF
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.heartbeats import LeaderStream
-from tests.support import serving
-from tests.support.fake_site import WELCOME, FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
+from tests.support.servers import serving
 
 KEY = bytes.fromhex(WELCOME.key)
 

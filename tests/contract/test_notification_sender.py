@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
-from tests.support.fake_notification_sender import FakeNotificationSender, webhook
+from tests.support.fakes.notification_sender import FakeNotificationSender, webhook
 
 
 @pytest.mark.parametrize("real", [False, True], ids=["fake", "apprise"])

@@ -10,10 +10,11 @@ import pytest
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.aria2 import origin_probe
 from ariacluster_node.aria2.origin_probe import HttpOriginProbe, OriginProbe, Probe
-from tests.support import nginx, ports
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_origins import FakeOriginProbe
-from tests.support.origin import serving
+from tests.support import ports
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.servers import nginx
+from tests.support.servers.origin import serving
 
 SIZE = 300_000
 

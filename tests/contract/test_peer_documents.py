@@ -10,8 +10,8 @@ from aiohttp import web
 from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
-from tests.support.fake_site import WELCOME, FakeSite, SiteNode
-from tests.support.serving import port_of, served
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
+from tests.support.servers.serving import port_of, served
 
 DATA = b"a document"
 LARGEST = bytes(MAX_DOCUMENT)

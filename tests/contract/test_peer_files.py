@@ -10,8 +10,8 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, 
 from ariacluster.domain.task import FileEntry, Result
 from ariacluster_node.cluster.peer_client import FileRange, HttpPeerClient, PeerClient
 from ariacluster_node.state.commands import Assign, Complete, Start, Submit
-from tests.support.fake_site import SPEC, WELCOME, FakeSite
-from tests.support.serving import port_of, served
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite
+from tests.support.servers.serving import port_of, served
 
 A = "a" * 16
 FILES = {"film": b"0123456789", "edited": b"first"}

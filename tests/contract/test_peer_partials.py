@@ -21,9 +21,9 @@ from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.worker import handoff
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from tests.support.control_file import control_file
-from tests.support.fake_downloads import FakeDownloadStorage
-from tests.support.fake_site import SPEC, WELCOME, FakeSite, until
-from tests.support.serving import port_of, served
+from tests.support.fakes.download_storage import FakeDownloadStorage
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, until
+from tests.support.servers.serving import port_of, served
 
 A, NODE = "a" * 16, "00000000000000ee"
 KEY = bytes.fromhex(WELCOME.key)

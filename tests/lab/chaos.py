@@ -21,10 +21,9 @@ import aiohttp
 import msgspec
 import psutil
 
-from .downloads import FINAL, STAGING, staging_leftovers
+from .downloads import FINAL, STAGING, LanOrigin, staging_leftovers
 from .host import Host, Refused
 from .lab import Lab
-from .origin import LanOrigin
 
 FLAGS = ("--node-timeout", "4", "--slots", "8")
 

@@ -21,9 +21,9 @@ from tests.support import processes
 from . import control
 from .available import available, namespaces, path
 from .control import LabError
+from .downloads import LanOrigin
 from .host import Facts, Host
 from .machine import ROOT
-from .origin import LanOrigin
 
 T = TypeVar("T")
 

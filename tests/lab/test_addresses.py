@@ -21,12 +21,12 @@ from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
 from ariacluster_node.raft.transport.connection import Hello
 from ariacluster_node.raft.transport.noise import Handshake
 from ariacluster_node.system.node_info import Membership
-from tests.integration.test_raft_hostile import secret_of
+from tests.integration.security.test_raft_hostile import secret_of
 
 from . import available
+from .downloads import LanOrigin
 from .host import Host
 from .lab import Lab
-from .origin import LanOrigin
 
 pytestmark = [
     pytest.mark.integration,

@@ -6,10 +6,9 @@ import re
 import pytest
 
 from . import available
-from .downloads import STAGING, all_completed, found, submit
+from .downloads import STAGING, LanOrigin, all_completed, found, submit
 from .host import Host
 from .lab import Lab
-from .origin import LanOrigin
 from .test_handoff import ALLOWED, QUICK, lan
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import web
 
-from tests.support.certificates import own_certificate
-from tests.support.doc_commands import ROOT, commands_of
-from tests.support.torrent import make_torrent
+from tests.support.documentation.commands import ROOT, commands_of
+from tests.support.servers.certificates import own_certificate
+from tests.support.servers.torrent import make_torrent
 
 from . import available
 from .host import Host
@@ -55,7 +55,7 @@ REFUSED = {
 """Commands that a healthy cluster refuses, and the reason. `test_merge.py` uses them where they apply."""
 
 NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster"
-"""Commands that `integration/test_service.py` runs."""
+"""Commands that `integration/system/test_service.py` runs."""
 
 TASK_STATES = {r"task (get|share|copy)|--data": "completed", r"task (retry|relink)": "failed", r"task resume": "paused"}
 """The state in which a command needs the example task, if it is not `downloading`."""

@@ -7,10 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from . import available
-from .downloads import ALONE, all_completed, arriving, downloading, found, on, submit, tasks, tidy
+from .downloads import ALONE, LanOrigin, all_completed, arriving, downloading, found, on, submit, tasks, tidy
 from .host import Host
 from .lab import Lab
-from .origin import LanOrigin
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]
 

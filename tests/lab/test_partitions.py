@@ -20,10 +20,9 @@ import pytest_asyncio
 from ariacluster.protocol.routes import STALE
 
 from . import available
-from .downloads import ALONE, tasks
+from .downloads import ALONE, LanOrigin, tasks
 from .host import Host
 from .lab import Lab
-from .origin import LanOrigin
 
 pytestmark = [
     pytest.mark.integration,

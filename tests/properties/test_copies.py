@@ -7,7 +7,7 @@ from ariacluster.domain.task import Copies
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import Command, MarkLost, Register, Remove, Unregister
 from ariacluster_node.state.file_locations import locations_of
-from tests.support.delivery_model import DeliveryModel
+from tests.support.models.delivery import DeliveryModel
 
 NODES = "abcd"
 EVENTS = ("decide", "work", "work", "arrive", "arrive", "settle", "die", "return", "forget", "copy", "move", "restart")

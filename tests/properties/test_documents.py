@@ -7,7 +7,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, selected_size
 from ariacluster.domain.metalink import V4, read_metalink
 from ariacluster.domain.torrent import Bencode, read_torrent
-from tests.support.torrent import Bencodable, bencode
+from tests.support.servers.torrent import Bencodable, bencode
 
 VALUES: st.SearchStrategy[Bencodable] = st.recursive(
     st.integers(-(2**62), 2**62) | st.binary(max_size=20),

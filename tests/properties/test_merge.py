@@ -12,7 +12,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal
 from ariacluster_node.state.merge_rules import export_commands, resolve_conflict
 from ariacluster_node.state.state_machine import apply
-from tests.support.invariants import check
+from tests.support.models.invariants import check
 
 from .strategies import START, Author, Step, histories
 from .test_state_machine import run, through_a_snapshot

@@ -9,9 +9,10 @@ import pytest
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.state_machine import apply
-from tests.support import pythons, replay
-from tests.support.invariants import derived
-from tests.support.odd_tasks import log_of
+from tests.support import pythons
+from tests.support.models import replay
+from tests.support.models.invariants import derived
+from tests.support.models.odd_tasks import log_of
 
 TASKS = 1_500
 

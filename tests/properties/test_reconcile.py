@@ -44,7 +44,7 @@ from ariacluster_node.worker.reconcile import (
     batch_by_kind,
     task_of,
 )
-from tests.support.node_model import NodeModel, result_of
+from tests.support.models.node import NodeModel, result_of
 
 ME, OTHER = "a", "b"
 TASKS = ("t0", "t1", "t2")

@@ -31,7 +31,7 @@ from ariacluster_node.state.queue import overtakes
 from ariacluster_node.state.snapshot import parts, restore, take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
-from tests.support.invariants import Witness
+from tests.support.models.invariants import Witness
 
 from .strategies import NODE_TIMEOUT, POLICIES, Author, Step, histories, members, specs
 

@@ -11,7 +11,7 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, Register
 from ariacluster_node.state.state_machine import apply
-from tests.support.invariants import Witness, check, derived
+from tests.support.models.invariants import Witness, check, derived
 
 from .strategies import START, Author, Step, histories
 

@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 
-from tests.support.power import PowerDisk, _Inode
+from tests.support.raft.power import PowerDisk, _Inode
 
 SLOW = frozenset({"sync", "sync_folder", "truncate"})
 

@@ -11,7 +11,7 @@ from ariacluster_node.raft.pysyncobj_patch import now
 from ariacluster_node.raft.store import wal, wal_format
 from ariacluster_node.raft.store.wal_format import State
 from ariacluster_node.raft.transport.messages import AppendEntries, InstallSnapshot, RequestVote, RequestVoteReply
-from tests.support import power
+from tests.support.raft import power
 
 from .ledger import Ledger
 

@@ -25,7 +25,7 @@ from ariacluster_node.raft.transport.messages import (
     Message,
     RequestVoteReply,
 )
-from tests.support.power import Killed
+from tests.support.raft.power import Killed
 
 from .checks import Violation
 from .ledger import Ledger

@@ -24,7 +24,7 @@ from ariacluster_node.worker.reconcile import (
     StartTransfer,
     StopTransfer,
 )
-from tests.support.node_model import NodeModel
+from tests.support.models.node import NodeModel
 
 SIZES = {"MB": 10**6, "GB": 10**9, "TB": 10**12}
 TIMES = {"s": 1, "min": 60, "h": 3600, "d": 86_400}

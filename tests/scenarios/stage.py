@@ -47,8 +47,8 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
 from ariacluster_node.worker.reconcile import DeleteStaging, ReportFailed
-from tests.support.invariants import Witness
-from tests.support.node_model import NodeModel, result_of
+from tests.support.models.invariants import Witness
+from tests.support.models.node import NodeModel, result_of
 
 from .format import Named, Words, answer, download, format_changes, format_state, holds, pairs, parse, size, step, time
 

@@ -109,7 +109,7 @@ def _wave(second: float, length: float, shift: float, height: float) -> float:
 async def _cluster(nodes: int, tasks: int, lost: int, port: int) -> None:
     """Run the nodes. With `lost`, the last one is offline, and in a large cluster another one is being drained."""
     from ariacluster_node.state.commands import Drain
-    from tests.support.busy_site import busy_site
+    from tests.support.fakes.busy_site import busy_site
 
     async with busy_site(nodes=nodes, tasks=tasks, running=True) as cluster:
         for number, node in enumerate(cluster.nodes):

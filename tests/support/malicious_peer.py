@@ -10,7 +10,7 @@ import msgspec
 
 from ariacluster_node.raft.transport.connection import Hello
 from ariacluster_node.raft.transport.noise import Cipher, Handshake
-from tests.support.raft_wire import SECRET, Deaf, Lan, Node, framed
+from tests.support.raft.wire import SECRET, Deaf, Lan, Node, framed
 
 
 class Mallory:

@@ -29,7 +29,7 @@ from nicegui.testing.general import nicegui_reset_globals, prepare_simulation
 from ariacluster_ui import app
 from ariacluster_ui.security import AccessPolicy
 from ariacluster_ui.store import Store
-from tests.support.busy_site import BusySite
+from tests.support.fakes.busy_site import BusySite
 from tests.support.processes import until
 
 T = TypeVar("T", bound=ui.element)

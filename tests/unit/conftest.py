@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from ariacluster.cli.main import main
 from ariacluster.client.client import NodeClient
 from tests.support.cli import Ran, Run
-from tests.support.served_site import ServedApi, ServedSite, served_site
+from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 
 
 @pytest.fixture

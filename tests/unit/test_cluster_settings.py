@@ -6,7 +6,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import MAX_ORIGINS, MIN_FREE, ClusterSettings, Strategy
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster_node.cluster_settings import SettingsService
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.task import TRANSITIONS, TaskState
-from tests.support.doc_commands import commands_of
-from tests.support.docs import DOCS, GENERATED, MEANING, task_states
+from tests.support.documentation.commands import commands_of
+from tests.support.documentation.generate import DOCS, GENERATED, MEANING, task_states
 
 ROOT = DOCS.parent
 FOLDERS = [ROOT / name for name in ("ariacluster", "config", "docs", "node", "tests", "ui")]

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import aiohttp
 import pytest
 
-from tests.support.origin import Origin, content, serving
+from tests.support.servers.origin import Origin, content, serving
 
 PATH = "/bytes/3000000/x"
 

@@ -20,8 +20,9 @@ import psutil
 from rich.console import Console
 
 from tests.bench.dispatch.lines import Line, Report, show
-from tests.support import nodes, ports, processes, torrent
-from tests.support.origin import Origin, serving
+from tests.support import nodes, ports, processes
+from tests.support.servers import torrent
+from tests.support.servers.origin import Origin, serving
 
 ACTIVE, WAITING, CLIENTS = 100, 1_000, 50
 KEYS = ["gid", "totalLength", "completedLength", "uploadSpeed", "downloadSpeed", "connections", "numSeeders", "seeder",

@@ -10,7 +10,7 @@ from rich.console import Console
 from tests.support import nodes
 from tests.support.browser import chromium, visiting
 from tests.support.demo import webapp
-from tests.support.origin import serving
+from tests.support.servers.origin import serving
 
 WARM_UP_S, SECONDS = 20, 30
 SLOW_CONNECTION = {"offline": False, "latency": 400, "downloadThroughput": 50_000, "uploadThroughput": 50_000}

@@ -9,7 +9,7 @@ from pathlib import Path
 import aiohttp
 
 from tests.support import nodes
-from tests.support.origin import Origin
+from tests.support.servers.origin import Origin
 
 from .lines import Line, quantile
 

@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable
 
 from ariacluster_node.aria2.binary import locate
+from tests.lab.downloads import LanOrigin
 from tests.lab.host import Host
 from tests.lab.lab import Lab
-from tests.lab.origin import LanOrigin
 from tests.support import processes
 
 from .lines import Line

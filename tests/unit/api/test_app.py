@@ -5,8 +5,8 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from tests.support.fake_site import FakeSite
-from tests.support.serving import Handler, port_of, served
+from tests.support.fakes.site import FakeSite
+from tests.support.servers.serving import Handler, port_of, served
 
 
 async def test_client_disconnect_is_not_an_internal_error() -> None:

@@ -14,7 +14,7 @@ from aiohttp import web
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.system.node_info import NodeInfo
-from tests.support.fake_site import SPEC, WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 
 OTHER = "d" * 16
 

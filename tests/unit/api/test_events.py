@@ -15,8 +15,8 @@ from ariacluster_node.events import subscriptions
 from ariacluster_node.state.commands import Assign, Pause, Register, Remove, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support import serving
-from tests.support.fake_site import ROOM, SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode, until
+from tests.support.servers import serving
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 

@@ -15,8 +15,8 @@ from ariacluster_node.api.metrics import Counters
 from ariacluster_node.state.commands import Assign, Complete, Fail, Start, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
-from tests.support.docs import DOCS
-from tests.support.fake_site import SPEC, FakeSite, until
+from tests.support.documentation.generate import DOCS
+from tests.support.fakes.site import SPEC, FakeSite, until
 
 A, B, M = "a" * 16, "b" * 16, "m" * 8
 

@@ -14,7 +14,7 @@ from ariacluster.protocol import routes as paths
 from ariacluster.protocol.problems import Problem
 from ariacluster_node.api.client_limits import running_server
 from ariacluster_node.api.openapi import document, operations
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 
 NOT_FOR_PEOPLE = "/peers/"
 METHODS = {"get", "post", "patch", "put", "delete"}

@@ -16,8 +16,8 @@ from ariacluster_node.state.commands import Command, Register, SetNodeLimits, Su
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
-from tests.support import serving
-from tests.support.fake_site import SPEC, FakeSite, SiteNode, turns
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns
+from tests.support.servers import serving
 from tests.unit.aria2_rpc.test_methods import served as served_rpc
 
 A = "a" * 16

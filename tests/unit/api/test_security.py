@@ -14,7 +14,7 @@ from ariacluster_node.api import client_limits, request_parsing
 from ariacluster_node.api.client_limits import ConnectionLimiter, running_server
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.state.commands import Register
-from tests.support.fake_site import FakeSite, until
+from tests.support.fakes.site import FakeSite, until
 
 
 class Line:

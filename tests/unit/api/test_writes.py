@@ -14,9 +14,9 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import MAX_DOCUMENT, FailureKind
 from ariacluster_node.api.tasks import MAX_SUBMIT_BYTES
 from ariacluster_node.state.commands import Assign, Fail, Pause, Register, Start, Submit
-from tests.support import serving
-from tests.support.fake_site import SPEC, FakeSite, SiteNode
-from tests.support.torrent import bencode, padded
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
+from tests.support.servers import serving
+from tests.support.servers.torrent import bencode, padded
 
 A, B = "a" * 16, "b" * 16
 JSON = {"Content-Type": "application/json"}

@@ -17,7 +17,7 @@ from ariacluster.domain.task import TaskSpec
 from ariacluster_node.aria2 import origin_probe, resolver
 from ariacluster_node.aria2.http_validators import retry_after_of
 from ariacluster_node.aria2.origin_probe import HttpOriginProbe, Probe
-from tests.support.fake_clock import FakeClock
+from tests.support.fakes.clock import FakeClock
 from tests.support.ports import free_port
 
 ETAG = 'etag:"1"'

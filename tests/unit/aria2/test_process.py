@@ -27,9 +27,9 @@ from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.aria2.resolver import Resolver
-from tests.support import torrent
-from tests.support.origin import Origin, serving
 from tests.support.processes import until
+from tests.support.servers import torrent
+from tests.support.servers.origin import Origin, serving
 from tests.support.single_calls import add, remove
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]

@@ -11,7 +11,7 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from tests.support.processes import until
-from tests.support.serving import port_of, served
+from tests.support.servers.serving import port_of, served
 
 Responder = Callable[[Any], Awaitable[None]]
 

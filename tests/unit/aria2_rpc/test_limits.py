@@ -9,7 +9,7 @@ from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import client_limits
 from ariacluster_node.aria2_rpc import bounded_response, secret
 from ariacluster_node.aria2_rpc.errors import RpcError
-from tests.support.fake_site import FakeSite, site_with_tasks
+from tests.support.fakes.site import FakeSite, site_with_tasks
 from tests.unit.aria2_rpc.test_methods import served
 
 

@@ -15,9 +15,9 @@ from ariacluster.domain.task import FailureKind, FileEntry, Result, TaskSpec, Ta
 from ariacluster.messages import to_text
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, Resume, Start, Submit
-from tests.support import serving
-from tests.support.fake_site import FakeSite, until, working
-from tests.support.torrent import bencode
+from tests.support.fakes.site import FakeSite, until, working
+from tests.support.servers import serving
+from tests.support.servers.torrent import bencode
 
 URL = "http://origin/file.bin"
 A, B, C = "a" * 16, "b" * 16, "c" * 16

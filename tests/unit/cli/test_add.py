@@ -15,8 +15,8 @@ from ariacluster.protocol.problems import Problem
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import TaskResource
 from tests.support.cli import Run
-from tests.support.served_site import ServedApi, ServedSite
-from tests.support.torrent import bencode, padded
+from tests.support.fakes.served_site import ServedApi, ServedSite
+from tests.support.servers.torrent import bencode, padded
 
 TORRENT = bencode({"info": {"name": "a", "length": 1, "piece length": 16_384, "pieces": bytes(20)}})
 METALINK = b'<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="b"><url>http://o/b</url></file></metalink>'

@@ -37,9 +37,9 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.system.status_report import StatusReport
 from tests.support.cli import Ran, Run
-from tests.support.fake_consensus import FakeCluster, FakeConsensus
-from tests.support.fake_site import WELCOME
-from tests.support.served_site import ServedApi, ServedSite, served_site
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
+from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
+from tests.support.fakes.site import WELCOME
 
 HOSTILE = "[red]x[/red] \x1b[2J\x07\x9b1m\u202egnp.exe :boom: " + "y" * 300 + " 🇬🇧日本.iso"
 

@@ -15,8 +15,8 @@ from ariacluster.cli.main import build
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.settings import SETTINGS
 from tests.support.cli import ariacluster
+from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import task_id
-from tests.support.served_site import ServedApi, ServedSite
 
 ROOT = build()
 NOBODY = "http://127.0.0.1:1"

@@ -13,8 +13,8 @@ from ariacluster.client.address import is_node
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.system.node_info import NodeInfo
+from tests.support.fakes.served_site import ServedApi
 from tests.support.processes import until
-from tests.support.served_site import ServedApi
 
 NAS = DiscoveredNode("nas", "home", "c1", "http://192.0.2.7:8000")
 PI = DiscoveredNode("pi", "home", "c1", "http://192.0.2.8:8000")

@@ -11,7 +11,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_node.state.commands import Cancel, RecordIncident
 from tests.support.cli import Ran, Run, launch
-from tests.support.served_site import ServedApi, ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
 
 
 def seqs(ran: Ran) -> list[int]:

@@ -16,8 +16,8 @@ import pytest
 
 from ariacluster.protocol.resources import StatusResource, TaskResource
 from tests.support.cli import Ran, ariacluster, launch
-from tests.support.fake_site import until
-from tests.support.served_site import ServedApi, ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
+from tests.support.fakes.site import until
 
 MB = 1_000_000
 

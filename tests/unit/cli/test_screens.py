@@ -24,8 +24,8 @@ from ariacluster.protocol.events import Hello, History, Nodes, Summary
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import NamedId
 from tests.support.cli import ariacluster, launch
+from tests.support.fakes.served_site import ServedApi, ServedSite
 from tests.support.resources import happened, node, running, task
-from tests.support.served_site import ServedApi, ServedSite
 
 MB = 1_000_000
 

@@ -12,7 +12,7 @@ from ariacluster.domain.task import Priority, TaskSpec
 from ariacluster.protocol.resources import BulkResult
 from ariacluster_node.aria2.interface import Detail, DetailFile
 from tests.support.cli import Run
-from tests.support.served_site import ServedApi, ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
 
 
 def states(site: ServedSite) -> list[str]:

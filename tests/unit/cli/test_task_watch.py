@@ -15,9 +15,9 @@ from ariacluster.domain.errors import NoLeader
 from ariacluster.domain.task import Result
 from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.state.commands import Assign, Cancel, CompleteEarlier, Pause, Remove, Start
-from tests.support.fake_site import until
+from tests.support.fakes.served_site import ServedApi, ServedSite
+from tests.support.fakes.site import until
 from tests.support.resources import completed, failed, running, task
-from tests.support.served_site import ServedApi, ServedSite
 
 MB = 1_000_000
 QUEUED: dict[str, Any] = {"status": "queued", "worker_id": "id-alpha", "worker_name": "alpha", "attempt": 1}

@@ -25,7 +25,7 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.settings import Strategy
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskCreate
 from ariacluster_node.state.commands import Cancel
-from tests.support.served_site import ServedApi, ServedSite
+from tests.support.fakes.served_site import ServedApi, ServedSite
 
 URL = "http://origin.example/a.bin"
 SHORT = 0.6

@@ -7,8 +7,8 @@ from ariacluster_node.state import deadline_correction
 from ariacluster_node.state.commands import Assign, Drain, Fail, Proposal, Register, Start, Submit
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.status_report import StatusReport
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_site import SPEC, FakeSite, SiteNode
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 HOUR_MS = 3_600_000
 

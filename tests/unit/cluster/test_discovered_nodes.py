@@ -7,9 +7,9 @@ from ariacluster.domain.errors import Conflict, Unavailable
 from ariacluster_node.cluster import discovered_nodes as discovery_module
 from ariacluster_node.cluster.discovered_nodes import EXPIRE_S, MAX_CONCURRENT, DiscoveredNodes
 from ariacluster_node.system.node_info import NodeInfo
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_discovery import FakeDiscovery, FakeMulticast
-from tests.support.fake_peer_client import FakePeerClient
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
+from tests.support.fakes.peer_client import FakePeerClient
 
 
 def discovered(name: str, **changes: object) -> NodeInfo:

@@ -14,7 +14,7 @@ from ariacluster_node.state.commands import (
     Start,
     Submit,
 )
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 
 A, B = "a" * 16, "b" * 16
 M, N = "m" * 8, "n" * 8

@@ -5,7 +5,7 @@ import pytest
 from ariacluster.domain.errors import Conflict, NoLeader
 from ariacluster.domain.member import Member
 from ariacluster_node.state.commands import Register
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 
 N = "n" * 8
 

@@ -10,7 +10,7 @@ from ariacluster_node.cluster.node_liveness import LostNodeMonitor
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
-from tests.support.fake_site import FakeSite, SiteNode, until
+from tests.support.fakes.site import FakeSite, SiteNode, until
 
 TIMEOUT, FORGET = 20.0, 100.0
 

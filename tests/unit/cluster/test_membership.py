@@ -12,7 +12,7 @@ from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinRequest, Membership
-from tests.support.fake_site import WELCOME, FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
 
 
 @pytest.fixture(autouse=True)

@@ -43,8 +43,8 @@ from ariacluster_node.state.snapshot import take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinRequest, Membership
-from tests.support.fake_consensus import FakeCluster, FakeConsensus
-from tests.support.fake_site import SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
 
 T, U, V = "1" * 16, "2" * 16, "3" * 16
 ALONE, GROWN, THIRD = "a" * 16, "b" * 16, "c" * 16

@@ -4,7 +4,7 @@ from ariacluster_node.cluster.node_liveness import OFFLINE_AFTER_S, WATCH_S
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport
 from ariacluster_node.state.commands import Register
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support.fake_site import FakeSite, SiteNode
+from tests.support.fakes.site import FakeSite, SiteNode
 
 
 @pytest.fixture

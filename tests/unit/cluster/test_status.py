@@ -10,7 +10,7 @@ from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.state.commands import Assign, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
-from tests.support.fake_site import SPEC, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
 
 A = "a" * 16
 

@@ -10,7 +10,7 @@ from ariacluster_node.cluster.voter_changes import VoterManager
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
 from ariacluster_node.state.commands import Register, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fake_site import FakeSite, SiteNode, turns, until
+from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ import pytest
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent
-from tests.support.torrent import Bencodable, bencode, make_hybrid, make_torrent
+from tests.support.servers.torrent import Bencodable, bencode, make_hybrid, make_torrent
 
 Loose: TypeAlias = "Bencodable | None"
 

@@ -8,7 +8,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster_node.state import replica
 from ariacluster_node.state.commands import Assign, RecordLeader, Submit
 from ariacluster_node.state.history import Entry
-from tests.support.fake_site import SPEC, FakeSite, SiteNode
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 A, B = "a" * 16, "b" * 16
 

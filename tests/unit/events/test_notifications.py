@@ -7,7 +7,7 @@ import pytest
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.commands import MarkLost, Submit
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 
 HOOK, TOPIC = "https://example.org/secret-hook", "ntfy://secret-topic"
 

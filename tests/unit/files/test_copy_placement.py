@@ -23,7 +23,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.delivery_rules import parse_rules, with_defaults
-from tests.support.delivery_model import LINK, DeliveryModel
+from tests.support.models.delivery import LINK, DeliveryModel
 
 BIG = {"tags": {"disk": "big"}}
 SHARED = {"folder_markers": ("folder-1",)}

@@ -19,7 +19,7 @@ from ariacluster_node.files.copy_transfers import FileReceiver
 from ariacluster_node.state.commands import Assign, Complete, Submit
 from ariacluster_node.storage.incoming_copies import IncomingFolder
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fake_site import FakeSite, until
+from tests.support.fakes.site import FakeSite, until
 
 A, B = "a" * 16, "b" * 16
 CONTENT = bytes(range(100))

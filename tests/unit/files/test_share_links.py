@@ -8,7 +8,7 @@ from ariacluster.domain.errors import Conflict, NotFound
 from ariacluster.domain.task import FileEntry, Result
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.state.commands import Assign, Complete, Remove, Submit
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 
 A, B = "a" * 16, "b" * 16
 FILES = Result(total_bytes=14, file_count=2, files=(FileEntry("f", 7), FileEntry("g", 7)))

@@ -8,7 +8,7 @@ from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.task import FileEntry, Result
 from ariacluster_node.aria2.interface import Job
 from ariacluster_node.state.commands import Assign, Complete, Start, Submit
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.single_calls import add
 
 A, N = "a" * 16, "n" * 8

@@ -18,7 +18,7 @@ from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES, Hello
 from ariacluster_node.raft.transport.connection_pool import CONGESTED_BYTES, MAX_UNAUTHENTICATED
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Message, TimeoutNow
 from tests.support.malicious_peer import Bomb, Mallory
-from tests.support.raft_wire import PORT, A, B, C, Deaf, End, Lan, Node, check_one_link, framed, live, piece, two
+from tests.support.raft.wire import PORT, A, B, C, Deaf, End, Lan, Node, check_one_link, framed, live, piece, two
 
 
 @pytest.fixture

@@ -8,21 +8,7 @@ import pytest
 
 from ariacluster_node.raft.transport.connection_pool import LARGER_WAITS_S, PeerConnections
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, TimeoutNow, encode
-from tests.support.raft_wire import (
-    PORT,
-    A,
-    B,
-    C,
-    Clock,
-    End,
-    Lan,
-    Network,
-    Node,
-    check_one_link,
-    live,
-    piece,
-    two,
-)
+from tests.support.raft.wire import PORT, A, B, C, Clock, End, Lan, Network, Node, check_one_link, live, piece, two
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from ariacluster.domain.errors import UnsupportedCommand
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.thread import LoopBridge
-from tests.support.ledger import Ledger
+from tests.support.raft.ledger import Ledger
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ from ariacluster_node.raft.transport.messages import (
     decode,
     encode,
 )
-from tests.support.power import PowerDisk
+from tests.support.raft.power import PowerDisk
 
 Entry = tuple[bytes, int, int]
 VOTERS = ("a", "b", "c")

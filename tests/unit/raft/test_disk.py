@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.raft.store.disk import Disk
-from tests.support.power import BLOCK, Killed, PowerDisk
+from tests.support.raft.power import BLOCK, Killed, PowerDisk
 
 
 @pytest.fixture(params=["real", "in memory"])

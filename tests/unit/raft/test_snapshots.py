@@ -18,7 +18,7 @@ from ariacluster.domain.errors import StartFailed
 from ariacluster_node.raft.store import snapshots as module
 from ariacluster_node.raft.store.disk import Disk, DiskFailed
 from ariacluster_node.raft.store.snapshots import Outgoing, SnapshotMeta, Snapshots
-from tests.support.power import Killed, PowerDisk
+from tests.support.raft.power import Killed, PowerDisk
 
 FIXTURES = Path(__file__).parents[2] / "fixtures"
 FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -29,7 +29,7 @@ from ariacluster_node.raft.store.wal_format import (
     name_of,
     record_bytes,
 )
-from tests.support.power import Killed, PowerDisk
+from tests.support.raft.power import Killed, PowerDisk
 
 FIXTURES = Path(__file__).parents[2] / "fixtures"
 Base = tuple[int, int] | None
@@ -569,7 +569,7 @@ def test_failed_starts_do_not_pile_up_files_and_leftovers_are_harmless(
     wal.sync()
     for _ in range(5):
         with monkeypatch.context() as patch:
-            patch.setattr("tests.support.power._File.write", lambda *_: (_ for _ in ()).throw(FULL))
+            patch.setattr("tests.support.raft.power._File.write", lambda *_: (_ for _ in ()).throw(FULL))
             assert "No space left" in damaged(disk)
     assert len(disk.names()) == 2
 

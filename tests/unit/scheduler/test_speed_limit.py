@@ -11,7 +11,7 @@ from ariacluster.domain.speed_limit import current_limit, parse_hours
 from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares, Use, divide
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support.fake_site import FakeSite, SiteNode
+from tests.support.fakes.site import FakeSite, SiteNode
 
 MONDAY, SATURDAY = 0, 5
 

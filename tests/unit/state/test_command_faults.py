@@ -49,7 +49,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.history import History
 from ariacluster_node.state.state_machine import FAULT, ApplyResult, apply
-from tests.support.invariants import check, derived
+from tests.support.models.invariants import check, derived
 
 PACKAGES = tuple(str(Path(str(module.__file__)).parent) for module in (cluster_state, domain))
 ANN, BOB = (

@@ -39,9 +39,9 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.replica import MAX_COMMANDS, Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.node_info import Membership
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_consensus import FakeConsensus
-from tests.support.fake_site import SPEC, FakeSite, turns, until
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.consensus import FakeConsensus
+from tests.support.fakes.site import SPEC, FakeSite, turns, until
 
 A, B = "a" * 16, "b" * 16
 

@@ -45,7 +45,7 @@ from ariacluster_node.state.snapshot import (
 )
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.node_info import Membership
-from tests.support.invariants import check, derived
+from tests.support.models.invariants import check, derived
 
 SPEC = TaskSpec(urls=("http://one/f",), options={"split": "4"}, headers=("A: b",), tags={"gpu": "yes"})
 

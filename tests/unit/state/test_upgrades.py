@@ -8,7 +8,7 @@ import pytest
 from ariacluster.domain.task import FailureKind
 from ariacluster_node.state import failure_commands, log_codec
 from ariacluster_node.state.commands import Assign, Command, Fail, Release, Start, Submit
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 
 TASK = "1" * 16
 

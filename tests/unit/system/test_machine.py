@@ -10,7 +10,7 @@ import pytest
 
 from ariacluster_node.system import machine as module
 from ariacluster_node.system.machine import LocalMachine, Machine, host_name, local_address
-from tests.support.fake_machine import FakeMachine
+from tests.support.fakes.machine import FakeMachine
 
 
 class Times(NamedTuple):

@@ -22,7 +22,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support.fake_site import ROOM, SPEC, FakeSite, SiteNode
+from tests.support.fakes.site import ROOM, SPEC, FakeSite, SiteNode
 
 A, B, C = "aaaa" + "0" * 12, "aaaa" + "1" * 12, "c" * 16
 URL = "http://origin/file.bin"

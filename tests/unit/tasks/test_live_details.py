@@ -7,7 +7,7 @@ import pytest
 from ariacluster.domain.errors import TaskNotFound, Unavailable
 from ariacluster_node.aria2.interface import Job
 from ariacluster_node.state.commands import Assign, Start, Submit
-from tests.support.fake_site import SPEC, FakeSite
+from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.single_calls import add
 
 A, N = "a" * 16, "n" * 8

@@ -19,7 +19,7 @@ from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.tasks import query as room
 from ariacluster_node.tasks import query as task_index_module
 from ariacluster_node.tasks.query import TaskQuery
-from tests.support.fake_site import FakeSite, SiteNode
+from tests.support.fakes.site import FakeSite, SiteNode
 
 M, N = "m" * 8, "n" * 8
 

@@ -10,7 +10,7 @@ from ariacluster.domain.task import FailureKind, Result, Task, TaskState
 from ariacluster.protocol.requests import ImportRequest, TaskCreate, TaskPatch
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster_node.state.commands import Assign, Cancel, Complete, Fail, RecordLeader, Start
-from tests.support.fake_site import FakeSite, SiteNode
+from tests.support.fakes.site import FakeSite, SiteNode
 
 URL = "http://origin/file.bin"
 

@@ -13,8 +13,8 @@ from ariacluster_node.aria2.document_file import GZIP, DocumentFile
 from ariacluster_node.state.commands import Assign, Remove, Start
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks import uploads as room
-from tests.support.fake_site import FakeSite, SiteNode, until, working
-from tests.support.torrent import bencode
+from tests.support.fakes.site import FakeSite, SiteNode, until, working
+from tests.support.servers.torrent import bencode
 
 INFO = b"d6:lengthi7e4:name8:film.iso12:piece lengthi16384e6:pieces20:" + b"x" * 20 + b"e"
 TORRENT = b"d4:info" + INFO + b"e"

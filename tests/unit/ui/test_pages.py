@@ -14,7 +14,7 @@ from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_ui import app
 from ariacluster_ui.components import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from ariacluster_ui.dialog import MAX_OPEN, Dialog
-from tests.support.busy_site import BusySite, busy_site
+from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.ui_visitor import Visitor, visit
 

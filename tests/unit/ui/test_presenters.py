@@ -14,7 +14,7 @@ from ariacluster_ui.actions.node_dialogs import parse_limits
 from ariacluster_ui.presenters import activity, cluster, nodes, settings
 from ariacluster_ui.presenters.allowed_actions import matching_filter
 from ariacluster_ui.presenters.files import file_query
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 from tests.support.resources import node
 
 

@@ -9,7 +9,7 @@ from ariacluster.protocol import events
 from ariacluster.protocol.resources import HistoryEntry
 from ariacluster_ui.push import FASTEST, NODE_STATS, Publisher, Tab, changed_fields, to_javascript
 from ariacluster_ui.store import Store
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 from tests.support.resources import node, running, task
 
 

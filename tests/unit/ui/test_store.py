@@ -16,10 +16,10 @@ from ariacluster.protocol.resources import HistoryEntry, NamedId, TaskResource
 from ariacluster_node.api.client_limits import MAX_CONCURRENT_BATCHES
 from ariacluster_ui import quotas
 from ariacluster_ui.store import MAX_STREAM_DELAY_S, TOTAL_DOWN, LatestTasks, SpeedHistory, Store
-from tests.support.fake_site import FakeSite
+from tests.support.fakes.site import FakeSite
 from tests.support.processes import until
 from tests.support.resources import node, running, task
-from tests.support.serving import served
+from tests.support.servers.serving import served
 
 NOW = 1_000_000.0
 

@@ -18,7 +18,7 @@ from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
 from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, matching_filter
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
-from tests.support.busy_site import BusySite, busy_site
+from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.resources import failed, task
 from tests.support.ui_visitor import Visitor, visit

@@ -16,10 +16,10 @@ from ariacluster_ui.dialog import Dialog
 from ariacluster_ui.presenters.link_check import check_text, rejected_rows, rejected_text
 from ariacluster_ui.presenters.tasks import MAX_CELLS, MAX_FILES, detail_row, kind_of, live_row, piece_cells
 from ariacluster_ui.uploads import MAX_TOTAL_BYTES, Uploads
-from tests.support.busy_site import BusySite, busy_site
+from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
 from tests.support.resources import failed, running, task
-from tests.support.torrent import bencode, padded
+from tests.support.servers.torrent import bencode, padded
 from tests.support.ui_visitor import Visitor, visit
 
 TORRENT = bencode({"info": {"name": "set", "piece length": 4, "pieces": b"x" * 20, "length": 3}})

@@ -5,7 +5,7 @@ from ariacluster_node.state.commands import Assign, Move, Pause, Remove, Start, 
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.storage.partial_downloads import MAX_READ
 from ariacluster_node.worker.handoff import HandoffSource
-from tests.support.fake_site import SPEC, FakeSite, SiteNode
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 A = "a" * 16
 PARTIAL = Partial(files=(PartialFile("f", 5, ((0, 5),)), PartialFile("f.aria2", 3, ((0, 3),))))

@@ -13,8 +13,8 @@ from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.worker import handoff as room
 from ariacluster_node.worker import health
 from ariacluster_node.worker import worker as worker_module
-from tests.support.fake_peer_client import FakePeerClient
-from tests.support.fake_site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.peer_client import FakePeerClient
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 CONTROL = b"control"

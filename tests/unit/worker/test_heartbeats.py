@@ -14,7 +14,7 @@ from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker import heartbeats as heartbeats_module
 from ariacluster_node.worker.heartbeats import HALF_LIFE_S, PeakSpeed
 from ariacluster_node.worker.worker import Worker
-from tests.support.fake_site import FakeSite, SiteNode, turns, until, working
+from tests.support.fakes.site import FakeSite, SiteNode, turns, until, working
 
 T = TypeVar("T")
 

@@ -7,9 +7,9 @@ from ariacluster.domain.task_validation import is_document
 from ariacluster_node.aria2.origin_probe import Probe
 from ariacluster_node.worker import origin_checks as room
 from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, CheckResult, file_changed
-from tests.support.fake_downloads import FakeDownloadStorage
-from tests.support.fake_origins import FakeOriginProbe
-from tests.support.fake_site import until
+from tests.support.fakes.download_storage import FakeDownloadStorage
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.fakes.site import until
 
 URL = "http://origin/file.bin"
 PROBE = Probe(status=200, size=7)

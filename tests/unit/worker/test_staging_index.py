@@ -3,8 +3,8 @@ import pytest
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.storage.interface import StagingFolder
 from ariacluster_node.worker.staging_index import RESCAN_INTERVAL_S, StagingIndex
-from tests.support.fake_clock import FakeClock
-from tests.support.fake_downloads import FakeDownloadStorage
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.single_calls import discard, publish
 
 A, B = "a" * 16, "b" * 16

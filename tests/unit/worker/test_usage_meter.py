@@ -13,7 +13,7 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.commands import RecordUsage, Register, UpdateSettings
 from ariacluster_node.state.traffic_usage import MAX_DAYS, MAX_NAMES
 from ariacluster_node.worker.usage_meter import billing_month
-from tests.support.fake_site import SPEC, FakeSite, SiteNode
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 
 async def download(

@@ -41,8 +41,8 @@ from ariacluster_node.worker import worker as worker_module
 from ariacluster_node.worker.attempt_results import aria2_crashed
 from tests.support import processes
 from tests.support.control_file import control_file
-from tests.support.fake_origins import FakeOriginProbe
-from tests.support.fake_site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
 from tests.support.single_calls import publish
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16

@@ -1,0 +1,160 @@
+"""Clients that people use with aria2 work with a cluster: aria2p, aioaria2, and what Sonarr and Radarr send."""
+
+import asyncio
+import contextlib
+import sys
+import threading
+import xmlrpc.client
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import aioaria2
+import aria2p
+import pytest
+
+from tests.support import nodes, ports, processes
+from tests.support.servers import torrent
+from tests.support.servers.origin import serving
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+
+T = TypeVar("T")
+
+
+async def wait(condition: Callable[[], T], what: str, *, timeout: float = 30) -> T:
+    """Wait for a blocking condition."""
+    return await processes.until(lambda: asyncio.to_thread(condition), what, timeout=timeout)
+
+
+@pytest.mark.smoke
+async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: Path) -> None:
+    async with serving() as web, nodes.cluster(tmp_path, 3) as cluster:
+        leader = await cluster.leader()
+        one, two = ([node for node in cluster.nodes if node is not leader])[:2]
+        api, other = (aria2p.API(aria2p.Client("http://127.0.0.1", node.port)) for node in (one, two))
+        events: list[tuple[str, str]] = []
+        listener = threading.Thread(
+            target=other.listen_to_notifications,
+            kwargs={
+                f"on_download_{name}": lambda _, gid, name=name: events.append((name, gid))
+                for name in ("start", "pause", "stop", "complete", "error")
+            }
+            | {"timeout": 1, "handle_signals": False},
+        )
+        listener.start()
+        try:
+            slow = await asyncio.to_thread(
+                api.add_uris,
+                [web.url("/bytes/4000000/slow.bin", rate=100_000)],
+                {"dir": "/downloads/iso", "split": "1"},
+            )
+            later = await asyncio.to_thread(api.add_uris, [web.url("/bytes/9/later.bin")], {"pause": "true"})
+            await wait(lambda: other.get_download(slow.gid).completed_length > 0, "the download runs")
+            assert {download.gid for download in await asyncio.to_thread(other.get_downloads)} == {slow.gid, later.gid}
+
+            await leader.kill()
+            paused = await asyncio.to_thread(api.pause, [slow])
+            assert paused == [True], "the new leader commits it"
+            assert (await asyncio.to_thread(other.get_download, slow.gid)).is_paused
+            assert await asyncio.to_thread(other.move_to_top, later) == 0
+            assert await asyncio.to_thread(other.resume, [later]) == [True]
+            await wait(lambda: api.get_download(later.gid).is_complete, "it is complete")
+            done = await asyncio.to_thread(api.get_download, later.gid)
+            assert [str(file.path) for file in done.files] == ["/downloads/later.bin"]
+            assert await asyncio.to_thread(api.remove, [slow]) == [True]
+            assert await asyncio.to_thread(api.purge)
+            assert await asyncio.to_thread(other.get_downloads) == []
+            stats = await asyncio.to_thread(other.get_stats)
+            assert (stats.num_active, stats.num_waiting, stats.num_stopped) == (0, 0, 0)
+            await wait(lambda: ("complete", later.gid) in events, "the listener is notified")
+        finally:
+            other.stop_listening()
+            await asyncio.to_thread(listener.join)
+        assert len(events) == len(set(events)), "each event once"
+        command = [sys.executable, "-m", "aria2p", "-p", str(one.port), "add", web.url("/bytes/7/cli.bin")]
+        async with processes.running(command, tmp_path / "logs", name="aria2p") as program:
+            assert await program.wait(timeout=30) == 0
+        assert [download.name for download in await asyncio.to_thread(other.get_downloads)] == ["cli.bin"]
+
+
+async def test_aioaria2_adds_over_http_and_gets_websocket_notifications(tmp_path: Path) -> None:
+    port = ports.free_port()  # of both nodes: the second one finds it in use, and works without it
+    arguments = ["--rpc-secret", "hidden", "--rpc-port", str(port)]
+    async with serving() as web, nodes.cluster(tmp_path, 2, arguments=arguments) as cluster:
+        address = f"{cluster.nodes[1].address}/jsonrpc"
+        completed: asyncio.Queue[str] = asyncio.Queue()
+
+        async def on_complete(_: Any, message: dict[str, Any]) -> None:
+            await completed.put(message["params"][0]["gid"])
+
+        socket = await aioaria2.Aria2WebsocketClient.new(f"ws://{address}", token="hidden")
+        async with socket, aioaria2.Aria2HttpClient(f"http://127.0.0.1:{port}/jsonrpc", token="hidden") as client:
+            socket.onDownloadComplete(on_complete)
+            gid = await client.addUri([web.url("/bytes/1000/f.bin")], {"out": "named.bin"})
+            assert await asyncio.wait_for(completed.get(), 30) == gid
+            status = await socket.tellStatus(gid, ["status", "files"])
+            assert (status["status"], status["files"][0]["path"]) == ("complete", "/downloads/named.bin")
+            assert await client.removeDownloadResult(gid) == "OK"
+            assert await socket.tellStopped(0, 10) == []
+
+
+async def test_sonarr_adds_finds_and_removes_its_downloads(tmp_path: Path) -> None:
+    """The calls of its aria2 client, which Radarr and Prowlarr share, in their order."""
+    content = tmp_path / "Show.S01E01"
+    content.mkdir()
+    (content / "episode.mkv").write_bytes(bytes(300_000))
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(nodes.cluster(tmp_path / "nodes", 2))
+        swarm = await stack.enter_async_context(torrent.swarm(content, tmp_path / "swarm"))
+        server = stack.enter_context(xmlrpc.client.ServerProxy(f"http://{cluster.nodes[0].address}/rpc"))
+        aria2: Any = server.aria2
+        token = "token:"
+
+        def test_connection() -> None:
+            version = tuple(map(int, aria2.getVersion(token)["version"].split(".")))
+            assert version >= (1, 34, 0)
+            assert aria2.getGlobalOption(token)["dir"] == "/downloads"
+
+        def add() -> list[str]:
+            options = {"dir": "/downloads/tv"}
+            document = xmlrpc.client.Binary(swarm.torrent.data)
+            return [
+                aria2.addTorrent(token, document, [], options),
+                aria2.addUri(token, [swarm.torrent.magnet], options),
+            ]
+
+        def queue() -> dict[str, dict[str, Any]]:
+            lists = [aria2.tellActive(token), aria2.tellWaiting(token, 0, 10240), aria2.tellStopped(token, 0, 10240)]
+            return {item["gid"]: item for items in lists for item in items}
+
+        await asyncio.to_thread(test_connection)
+        gids = await asyncio.to_thread(add)
+        for item in (await asyncio.to_thread(queue)).values():
+            assert item["infoHash"] == swarm.torrent.infohash, "it looks for the hash at once"
+            assert all(
+                item[name].isdigit() for name in ("totalLength", "completedLength", "uploadLength", "downloadSpeed")
+            )
+
+        def completed() -> list[dict[str, Any]]:
+            items = [item for item in queue().values() if item["status"] == "complete"]
+            return items if len(items) == len(gids) else []
+
+        for item in await wait(completed, "both are complete", timeout=60):
+            assert item["bittorrent"]["info"]["name"] == "Show.S01E01"
+            assert all(file["path"].startswith("/downloads/tv/Show.S01E01") for file in item["files"])
+        for gid in gids:
+            assert await asyncio.to_thread(aria2.removeDownloadResult, token, gid) == "OK"
+        assert await asyncio.to_thread(queue) == {}
+
+
+async def test_torrent_is_downloaded_from_the_web_seeds_of_the_call(tmp_path: Path) -> None:
+    content = tmp_path / "film.mkv"
+    content.write_bytes(bytes(range(256)) * 4000)
+    document = tmp_path / "film.torrent"
+    document.write_bytes(torrent.make_torrent(content, "http://127.0.0.1:9/announce").data)
+    async with serving() as web, nodes.cluster(tmp_path, 1) as cluster:
+        api = aria2p.API(aria2p.Client("http://127.0.0.1", cluster.nodes[0].port))
+        added = await asyncio.to_thread(api.add_torrent, document, [web.put("/film.mkv", content.read_bytes())])
+        [task] = await cluster.finished([added.gid], timeout=30)
+        assert cluster.path(task).read_bytes() == content.read_bytes()

@@ -1,0 +1,154 @@
+"""The web app of a whole node: it starts for the first visitor, comes back when it dies, and is gone when the node is."""
+
+import asyncio
+import os
+import signal
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import psutil
+import pytest
+from structlog.testing import capture_logs
+
+from ariacluster_node.system import webapp_process
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support import ports
+from tests.support.nodes import Node
+from tests.support.processes import until
+from tests.support.servers import nginx
+
+pytestmark = pytest.mark.integration
+
+
+async def page(port: int, path: str = "/") -> tuple[int, str]:
+    async with (
+        aiohttp.ClientSession() as session,
+        session.get(f"http://127.0.0.1:{port}{path}", timeout=aiohttp.ClientTimeout(30)) as response,
+    ):
+        return response.status, await response.text()
+
+
+async def shows(node: Node) -> bool:
+    """Return whether the web app shows the node."""
+    try:
+        status, text = await page(node.ui_port, "/ui/state")
+    except (aiohttp.ClientError, TimeoutError):  # its port is open before it answers
+        return False
+    return status == 200 and f'"name":"{node.name}"' in text
+
+
+async def webapps(node: Node) -> list[psutil.Process]:
+    return [p for p in await node.process.family() if "ariacluster_ui.main" in " ".join(p.cmdline())]
+
+
+def lives(process: psutil.Process) -> bool:
+    return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    """A node whose web app shows it."""
+    node = Node("node1", tmp_path, "test-webapp")
+    node.ui_port = ports.free_port()
+    await node.start("--no-mdns")
+    try:
+        await node.ready()
+        assert await webapps(node) == []
+        await node.process.wait_until(lambda: shows(node), "the web app shows the node", timeout=30)
+        yield node
+    finally:
+        await node.stop()
+
+
+@pytest.mark.smoke
+async def test_web_app_starts_and_stops_with_its_node(node: Node) -> None:
+    status, text = await page(node.ui_port)
+    assert status == 200
+    assert "Aria Cluster" in text
+    assert (await node.get("/nodes"))[1][0]["ui_port"] == node.ui_port
+
+    [first] = await webapps(node)
+    first.kill()
+    await node.process.wait_until(lambda: shows(node), "it is back", timeout=30)
+    [second] = await webapps(node)
+    assert second.pid != first.pid
+
+    await node.kill()
+    await until(lambda: not lives(second), "it has ended", timeout=15)
+
+
+async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTEST_CURRENT_TEST")  # NiceGUI would expect its own test fixtures
+    command = webapp_process.command(urls=["http://127.0.0.1:9"], storage=str(tmp_path / "storage"), idle_timeout_s=0.5)
+    with socket.create_server(("127.0.0.1", 0)) as listener, capture_logs() as logs:
+        port = listener.getsockname()[1]
+        socket_url = f"http://127.0.0.1:{port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
+        async with background_tasks(webapp_process.WebApp(command, listener).run()):
+            async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as tab:
+                await tab.receive_str()
+                with pytest.raises(TimeoutError):  # a silent tab is not closed
+                    await tab.receive(timeout=1.5)
+            await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits", timeout=30)
+            assert (await page(port))[0] == 200
+    assert await asyncio.to_thread(os.listdir) == ["storage"], "it writes nothing to the working folder"
+
+
+async def test_node_works_without_web_app_if_its_port_is_in_use(tmp_path: Path) -> None:
+    node = Node("node1", tmp_path, "test-webapp")
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        node.ui_port = other.getsockname()[1]
+        await node.start("--no-mdns")
+        try:
+            await node.ready()
+            assert "--ui-port" in await node.process.text()
+        finally:
+            await node.stop()
+
+
+async def test_stopping_node_serves_the_last_requests_of_its_web_app(node: Node) -> None:
+    [app] = await webapps(node)
+    node.process.signal(signal.SIGTERM)
+    answers: list[int] = []
+    while True:
+        try:
+            status, _ = await node.post("/tasks", {"url": f"http://127.0.0.1:9/{len(answers)}", "paused": True})
+        except aiohttp.ClientError:
+            status = 0
+        if not lives(app):
+            break
+        answers.append(status)
+    assert set(answers) == {201}
+
+
+async def test_browser_downloads_finished_file(node: Node, tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    (served / "a.txt").write_bytes(b"0123456789" * 200)
+    async with nginx.origin(served, tmp_path / "nginx") as web:
+        _, task = await node.post("/tasks", {"url": web.url("a.txt")})
+
+        async def is_completed() -> bool:
+            return bool((await node.get(f"/tasks/{task['id']}"))[1]["status"] == "completed")
+
+        await until(is_completed, "the download is completed", timeout=30)
+    url = f"http://127.0.0.1:{node.ui_port}/ui/files/{task['id']}"
+    async with aiohttp.ClientSession(auto_decompress=False, timeout=aiohttp.ClientTimeout(10)) as session:
+        async with session.get(f"{url}/1", headers={"Accept-Encoding": "gzip"}) as response:
+            assert (response.status, response.headers["Content-Length"]) == (200, "2000")
+            assert response.headers["Content-Disposition"] == 'attachment; filename="a.txt"'
+            assert await response.read() == b"0123456789" * 200
+        async with session.get(f"{url}/1?inline=true", headers={"Range": "bytes=3-5"}) as response:
+            assert (response.status, await response.read()) == (206, b"345")
+            assert response.headers.getall("Content-Security-Policy")[0].startswith("default-src 'none'")
+            assert len(response.headers.getall("Content-Security-Policy")) == 1
+        async with session.get(f"{url}/1", headers={"Range": "bytes=5000-"}) as response:
+            assert response.status == 416
+        async with session.head(f"{url}.zip") as response:
+            assert (response.status, response.content_type) == (200, "application/zip")
+        async with session.get(f"{url}/2") as response:
+            assert (response.status, await response.text()) == (404, "a.txt has no file number 2. It has 1.\n")

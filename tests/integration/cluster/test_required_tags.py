@@ -1,0 +1,54 @@
+"""Tasks that require a tag never touch a node without it: people route downloads through a VPN by tags."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.support import nodes
+from tests.support.processes import until
+from tests.support.servers.origin import serving
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+
+SIZE = 6_000_000
+
+
+async def test_download_leaves_a_node_that_restarts_without_its_tag(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path / "nodes", 2) as cluster, serving() as origin:
+        one, two = cluster.nodes
+        await two.stop()
+        await two.start("--no-mdns", "--tag", "vpn=yes")
+        await cluster.whole()
+        paths = [f"/bytes/{SIZE}/{n}" for n in range(3)]
+        ids = []
+        for path in paths:
+            url = origin.url(path, rate=300_000)
+            status, task = await one.post("/tasks", {"url": url, "tags": {"vpn": "yes"}, "options": {"split": "1"}})
+            assert status == 201, task
+            ids.append(task["id"])
+
+        async def half_done() -> bool:
+            return all(task["progress"] > 40 for task in await cluster.tasks(ids))
+
+        await until(half_done, "they are half done", timeout=30)
+        await two.kill()
+        before = origin.requests.copy()
+        await two.start("--no-mdns")
+        await cluster.whole()
+
+        async def taken_back() -> bool:
+            return all(task["status"] == "pending" for task in await cluster.tasks(ids, by=one))
+
+        await until(taken_back, "no node is eligible", timeout=20)
+        for task in await cluster.tasks(ids):
+            assert task["reason"] == "No online node has the tag vpn=yes."
+        assert origin.requests == before, "the node without the tag asked the server"
+
+        for path in paths:
+            origin.throttle(path, None)
+        await one.stop()
+        await one.start("--no-mdns", "--tag", "vpn=yes")
+        await cluster.whole()
+        done = await cluster.finished(ids)
+        assert {(task["status"], task["worker_name"]) for task in done} == {("completed", one.name)}
+        assert all(origin.served[path] < 1.5 * SIZE for path in paths), "the data was handed off"

@@ -1,0 +1,213 @@
+"""Files of tasks, read from real nodes that do not have them."""
+
+import asyncio
+import io
+import json
+import os
+import zipfile
+from base64 import b64encode
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from yarl import URL
+
+from tests.support import nodes, processes
+from tests.support.cli import ariacluster
+from tests.support.servers import nginx, origin
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+
+CONTENT = bytes(range(256)) * 4096 + b"end"
+NAME = 'Bücher "1" – 本 100%.txt'
+
+
+async def fetch(
+    node: nodes.Node, path: str, method: str = "GET", **headers: str
+) -> tuple[int, Mapping[str, str], bytes]:
+    async with (
+        aiohttp.ClientSession(auto_decompress=False) as session,
+        session.request(method, f"http://{node.address}{path}", headers=headers) as response,
+    ):
+        return response.status, response.headers, await response.read()
+
+
+@pytest.mark.smoke
+async def test_get_finished_file_from_any_node(tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    (served / "data.bin").write_bytes(CONTENT)
+    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+        task: dict[str, Any]
+        _, task = await cluster.nodes[0].post("/tasks", {"url": web.url("data.bin"), "out": NAME, "dir": "a/b"})
+        [task] = await cluster.finished([task["id"]])
+        holder = cluster.node(task["worker_name"])
+        [other] = [node for node in cluster.nodes if node is not holder]
+        path = f"/tasks/{task['id']}/files/1"
+        for node in (holder, other):
+            status, listed = await node.get(f"/tasks/{task['id']}/files")
+            assert status == 200, listed
+            assert listed["node"]["name"] == holder.name
+            assert listed["files"] == [
+                {"index": 1, "path": f"a/b/{NAME}", "name": NAME, "length": len(CONTENT), "available": len(CONTENT)}
+            ]
+            status, headers, body = await fetch(node, path)
+            assert (status, body) == (200, CONTENT)
+            assert headers["Content-Length"] == str(len(CONTENT))
+            etag = headers["ETag"]
+            status, headers, body = await fetch(node, path, "HEAD")
+            assert (status, body, headers["Content-Length"]) == (200, b"", str(len(CONTENT)))
+            for asked, start, stop in (
+                ("bytes=5-9", 5, 10),
+                ("bytes=-3", len(CONTENT) - 3, len(CONTENT)),
+                ("bytes=1000000-", 1000000, len(CONTENT)),
+            ):
+                status, headers, body = await fetch(node, path, Range=asked)
+                assert (status, body) == (206, CONTENT[start:stop])
+                assert headers["Content-Range"] == f"bytes {start}-{stop - 1}/{len(CONTENT)}"
+            status, headers, body = await fetch(node, path, Range="bytes=5-9", **{"If-Range": etag})
+            assert (status, len(body)) == (206, 5)
+            status, headers, body = await fetch(node, path, Range="bytes=5-9", **{"If-Range": '"other"'})
+            assert (status, len(body)) == (200, len(CONTENT))
+            status, headers, body = await fetch(node, path, **{"If-None-Match": etag})
+            assert (status, body) == (304, b"")
+            status, headers, body = await fetch(node, path, Range=f"bytes={len(CONTENT)}-")
+            assert (status, headers["Content-Range"]) == (416, f"bytes */{len(CONTENT)}")
+            status, headers, body = await fetch(node, path + "?inline=true")
+            assert headers["Content-Disposition"].startswith("inline;")
+            status, headers, body = await fetch(node, f"/tasks/{task['id']}/archive")
+            assert (status, len(body)) == (200, int(headers["Content-Length"]))
+            with zipfile.ZipFile(io.BytesIO(body)) as archive:
+                assert {name: archive.read(name) for name in archive.namelist()} == {NAME.replace('"', "_"): CONTENT}
+
+
+async def test_share_file(tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    (served / "data.bin").write_bytes(CONTENT)
+    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+        _, task = await cluster.nodes[0].post("/tasks", {"url": web.url("data.bin"), "out": NAME})
+        await cluster.finished([task["id"]])
+        ran = await ariacluster("task", "share", task["id"], "-o", "json", url=f"http://{cluster.nodes[0].address}")
+        assert ran.code == 0, ran.err
+        path = URL(json.loads(ran.out)["url"]).raw_path
+        for node in cluster.nodes:
+            assert (await fetch(node, path))[::2] == (200, CONTENT)
+            assert (await fetch(node, path, Range="bytes=5-9"))[::2] == (206, CONTENT[5:10])
+        ran = await ariacluster("task", "share", task["id"], "--revoke", url=f"http://{cluster.nodes[1].address}")
+        assert ran.code == 0, ran.err
+        for node in cluster.nodes:
+            assert (await fetch(node, path))[0] == 404
+
+
+async def test_copy_and_move_files_to_other_nodes(tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    for name in ("1", "2"):
+        (served / name).write_bytes(CONTENT + name.encode())
+    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
+        first, second, third = cluster.nodes
+        files = "".join(f'<file name="album/{name}"><url>{web.url(name)}</url></file>' for name in ("1", "2"))
+        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'.encode()
+        create = {"metalink": b64encode(document).decode(), "dir": "music", "node": first.name}
+        _, task = await second.post("/tasks", create)
+        [task] = await cluster.finished([task["id"]])
+        folders = [(await node.get("/nodes/" + node.name))[1]["download_folder"] for node in cluster.nodes]
+
+        def albums() -> list[bool]:
+            paths = [[Path(folder, "music", "album", name) for name in ("1", "2")] for folder in folders]
+            return [
+                [p.is_file() and p.read_bytes() for p in pair] == [CONTENT + b"1", CONTENT + b"2"] for pair in paths
+            ]
+
+        status, copy = await third.post(f"/tasks/{task['id']}/copy", {"node": second.name})
+        assert status == 201, copy
+        await processes.until(lambda: albums() == [True, True, False], "the files are copied", timeout=20)
+        status, move = await second.post(f"/tasks/{task['id']}/move", {"node": third.name})
+        assert status == 200, move
+        await processes.until(lambda: albums() == [False, True, True], "the files have moved", timeout=20)
+        assert (await fetch(first, f"/tasks/{task['id']}/files/2"))[::2] == (200, CONTENT + b"2")
+
+
+async def test_read_file_while_it_downloads(tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    content = os.urandom(6 * 1024 * 1024 + 5)
+    (served / "film.mkv").write_bytes(content)
+    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 2) as cluster:
+        url = web.url("film.mkv", "slow", rate=1_500_000)
+        _, task = await cluster.nodes[0].post("/tasks", {"url": url, "options": {"split": "1"}})
+
+        async def started() -> dict[str, Any]:
+            _, listed = await cluster.nodes[0].get(f"/tasks/{task['id']}/files")
+            return listed if listed.get("files") else {}
+
+        listed = await processes.until(started, "the file is listed")
+        assert listed["files"][0]["available"] < len(content) == listed["files"][0]["length"]
+        bodies = await asyncio.gather(*(fetch(node, f"/tasks/{task['id']}/files/1") for node in cluster.nodes))
+        assert [(status, body == content) for status, _, body in bodies] == [(200, True)] * 2
+        target = tmp_path / "saved" / "film.mkv"
+        ran = await ariacluster("task", "get", task["id"], "-O", str(target), url=f"http://{cluster.nodes[0].address}")
+        assert (ran.code, target.read_bytes() == content) == (0, True), ran.err
+
+
+async def test_files_of_offline_node_are_deleted(tmp_path: Path) -> None:
+    served = tmp_path / "served"
+    served.mkdir()
+    for name in ("a.iso", "b.iso"):
+        (served / name).write_bytes(CONTENT)
+    async with nginx.origin(served, tmp_path / "nginx") as web, nodes.cluster(tmp_path / "nodes", 3) as cluster:
+        holder, *others = cluster.nodes
+        tasks = []
+        for name in ("a.iso", "b.iso"):
+            _, task = await others[0].post("/tasks", {"url": web.url(name), "node": holder.name, "dir": "isos"})
+            tasks.append(task["id"])
+        await cluster.finished(tasks)
+        folder = Path((await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["folder"])
+        assert sorted(path.name for path in (folder / "isos").iterdir()) == ["a.iso", "b.iso"]
+        await holder.kill()
+
+        async def is_offline() -> bool:
+            known = [(await node.get(f"/nodes/{holder.name}"))[1]["status"] for node in others]
+            return known == ["offline"] * 2
+
+        await processes.until(is_offline, "the node is offline", timeout=30)
+        assert not (await others[0].get(f"/tasks/{tasks[0]}/files"))[1]["online"]
+        status, body = await others[0].get(f"/tasks/{tasks[0]}/files/1")
+        assert (status, body["code"]) == (503, "unavailable")
+        assert f"{holder.name}, which is offline" in body["detail"]
+        status, body = await others[1].call("DELETE", f"/tasks/{tasks[0]}?data=true")
+        assert (status, body["message"]) == (
+            200,
+            f"Task {tasks[0]} removed. {holder.name} deletes its files (1.05 MB) as soon as it is back.",
+        )
+        assert (folder / "isos" / "a.iso").exists()
+        await holder.start()
+        await processes.until(lambda: not (folder / "isos" / "a.iso").exists(), "the file is deleted", timeout=30)
+        assert (folder / "isos" / "b.iso").read_bytes() == CONTENT
+
+
+async def test_attacks_reach_no_other_files(tmp_path: Path) -> None:
+    secret = tmp_path / "outside" / "f"
+    secret.parent.mkdir()
+    secret.write_bytes(b"secret")
+    async with origin.serving() as web, nodes.cluster(tmp_path / "nodes", 1) as cluster:
+        [node] = cluster.nodes
+        _, task = await node.post("/tasks", {"url": web.put("/f", b"public"), "dir": "d"})
+        await cluster.finished([task["id"]])
+        path = f"/tasks/{task['id']}"
+        for index in ("0", "-1", "2", "9" * 30, "1%00", "%D9%A1", "..%2F..%2Foutside%2Ff"):
+            assert (await fetch(node, f"{path}/files/{index}"))[0] in (400, 404, 422), index
+            assert (await fetch(node, f"{path}/archive?files={index}"))[0] in (400, 404, 422), index
+        for asked in ("5-2", "-0", "--1", "9" * 19 + "-", "0-" + "9" * 400, ",".join(["0-"] * 1000)):
+            answer = await fetch(node, f"{path}/files/1", Range=f"bytes={asked}")
+            assert answer[::2] in ((200, b"public"), (416, b"")), asked
+        for suffix in ("", "/digest"):
+            assert (await fetch(node, f"/peers/files/{task['id']}/1{suffix}?offset=0&length=1"))[0] == 403
+        shared = URL((await node.post(f"{path}/share", {}))[1]["url"]).raw_path
+        for link, target in ((node.downloads / "d" / "f", secret), (node.downloads / "d", secret.parent)):
+            link.rename(link.with_name("moved"))
+            link.symlink_to(target)
+            assert [(await fetch(node, url))[0] for url in (f"{path}/files/1", f"{path}/archive", shared)] == [404] * 3

@@ -1,0 +1,155 @@
+"""Finished files are never downloaded again and published files are never removed, with real nodes, disks and aria2c."""
+
+import asyncio
+import os
+from glob import glob
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support import nodes, processes
+from tests.support.nodes import PROGRAM, Cluster, Node
+from tests.support.servers import origin, torrent
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+
+SIZE = 20_000_000
+FILE = f"/bytes/{SIZE}/film.mkv"
+
+MOUNT = 'mkdir -p "$0" && mount -t tmpfs -o "$1" tmpfs "$0" && shift && exec "$@"'
+
+
+def with_disk(folder: Path, options: str = "size=100m") -> tuple[str, ...]:
+    """Return a node command that mounts a private disk at `folder`."""
+    return ("unshare", "-m", "--propagation", "private", "sh", "-c", MOUNT, str(folder), options, str(PROGRAM))
+
+
+def seen_by(node: Node, path: Path) -> Path:
+    return Path(f"/proc/{node.process.pid}/root{path}")
+
+
+def is_served(path: Path, body: bytes) -> bool:
+    return path.is_file() and path.read_bytes() == body
+
+
+async def task(cluster: Cluster, id: str) -> dict[str, Any]:
+    [found] = await cluster.tasks([id])
+    return found
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
+async def test_publish_to_a_folder_on_another_disk(tmp_path: Path) -> None:
+    disk = tmp_path / "node1" / "downloads" / "media"
+    async with origin.serving() as web, nodes.cluster(tmp_path, 1, programs=[with_disk(disk)]) as cluster:
+        _, made = await cluster.nodes[0].post("/tasks", {"url": web.url(FILE), "dir": "media/new"})
+        [done] = await cluster.finished([made["id"]])
+        assert done["status"] == "completed", done["reason"]
+        path = seen_by(cluster.nodes[0], disk)
+        assert await asyncio.to_thread(is_served, path / "new" / "film.mkv", web.body(FILE))
+        assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
+        assert os.listdir(path) == ["new"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
+async def test_full_disk_only_delays_publishing(tmp_path: Path) -> None:
+    disk = tmp_path / "node1" / "downloads" / "media"
+    async with origin.serving() as web, nodes.cluster(tmp_path, 1, programs=[with_disk(disk, "size=30m")]) as cluster:
+        [node] = cluster.nodes
+        path = seen_by(node, disk)
+        (path / "mine").write_bytes(b"x" * 20_000_000)
+        _, made = await node.post("/tasks", {"url": web.url(FILE), "dir": "media"})
+
+        async def explained() -> bool:
+            return "no room" in str((await task(cluster, made["id"]))["reason"])
+
+        await processes.until(explained, "the task says why", timeout=60)
+        (path / "mine").unlink()
+
+        async def completed() -> bool:
+            return str((await task(cluster, made["id"]))["status"]) == "completed"
+
+        await processes.until(completed, "it is published once there is room", timeout=60)
+        assert await asyncio.to_thread(is_served, path / "film.mkv", web.body(FILE))
+        assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
+
+
+async def test_download_finished_during_a_partition_completes_the_task(tmp_path: Path) -> None:
+    """First the other two nodes are stopped, so the node has no quorum. Then it is stopped and they take over the task."""
+    async with origin.serving() as web, nodes.cluster(tmp_path, 3) as cluster:
+        leader = await cluster.leader()
+        web.throttle(FILE, 50_000)
+        _, made = await leader.post("/tasks", {"url": web.url(FILE)})
+
+        async def runs() -> str:
+            found = await task(cluster, made["id"])
+            return str(found["worker_name"]) if found["status"] == "downloading" else ""
+
+        home = cluster.node(await processes.until(runs, "it is downloaded", timeout=30))
+        others = [node for node in cluster.nodes if node is not home]
+        for node in others:
+            node.process.pause()
+
+        async def has_no_leader() -> bool:
+            return (await home.get("/cluster"))[1]["leader"] is None
+
+        # Until then, the node would send its result, and the others would read it when they continue.
+        await processes.until(has_no_leader, "the node notices the partition", timeout=30)
+        web.throttle(FILE, None)
+        file = home.downloads / "film.mkv"
+        await processes.until(lambda: file.is_file(), "it is published but not reported", timeout=60)
+        home.process.pause()
+        web.throttle(FILE, 100_000)
+        for node in others:
+            node.process.resume()
+
+        async def taken_over() -> bool:
+            _, found = await others[0].get(f"/tasks/{made['id']}")
+            return bool(found["status"] == "downloading" and found["worker_name"] != home.name)
+
+        await processes.until(taken_over, "another node has it", timeout=60)
+        home.process.resume()
+
+        async def completed() -> dict[str, Any]:
+            _, found = await others[0].get(f"/tasks/{made['id']}")
+            return found if found["status"] == "completed" else {}
+
+        done = await processes.until(completed, "the whole file counts", timeout=30)
+        assert done["worker_name"] == home.name
+        assert await asyncio.to_thread(is_served, file, web.body(FILE))
+        assert not any((node.downloads / "film.mkv").exists() for node in others)
+
+
+async def test_torrent_is_published_before_seeding(tmp_path: Path) -> None:
+    """Seeding needs no slot, the user's changes survive the end of seeding, and a restart downloads nothing."""
+    content = tmp_path / "album"
+    content.mkdir()
+    (content / "a.bin").write_bytes(b"a" * 700_000)
+    (content / "b.bin").write_bytes(b"b" * 300_000)
+    async with (
+        origin.serving() as web,
+        torrent.swarm(content, tmp_path / "swarm") as swarm,
+        nodes.cluster(tmp_path / "nodes", 1, slots=1) as cluster,
+    ):
+        [node] = cluster.nodes
+        _, made = await node.post("/tasks", {"url": swarm.url, "options": {"seed-ratio": "1.0"}})
+        [done] = await cluster.finished([made["id"]])
+        assert done["status"] == "completed", done["reason"]
+        assert sorted(Path(file["path"]).name for file in done["files"]) == ["a.bin", "b.bin"]
+        await processes.until(lambda: swarm.tracker.seeds(swarm.torrent) >= 2, "it seeds, too", timeout=30)
+        _, other = await node.post("/tasks", {"url": web.url(FILE)})
+        [done] = await cluster.finished([other["id"]])
+        assert done["status"] == "completed", done["reason"]
+        assert swarm.tracker.seeds(swarm.torrent) >= 2, "it still does"
+        (node.downloads / "album" / "a.bin").write_bytes(b"mine")
+        (node.downloads / "album" / "notes").write_bytes(b"mine")
+        await node.stop()
+        await node.start("--no-mdns", "--slots", "1")
+        await node.ready()
+
+        def cleared() -> bool:
+            return not glob("*/*/*", root_dir=node.downloads / ".ariacluster")  # `Path.glob` fails if a folder vanishes
+
+        await processes.until(cleared, "nothing is left in staging", timeout=30)
+        found = {path.name: path.read_bytes() for path in (node.downloads / "album").iterdir()}
+        assert found == {"a.bin": b"mine", "b.bin": b"b" * 300_000, "notes": b"mine"}

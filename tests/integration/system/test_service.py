@@ -1,0 +1,209 @@
+"""`config/ariacluster.service`: static checks, and a sandboxed node under a real systemd."""
+
+import contextlib
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from tests.support import systemd
+from tests.support.commands import Failed
+from tests.support.documentation.commands import commands_of
+from tests.support.processes import until
+from tests.support.systemd import Systemd
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
+
+ROOT = Path(__file__).parents[3]
+UNIT = ROOT / "config" / "ariacluster.service"
+INSTALLED = "/opt/ariacluster/bin/ariacluster"
+ARIACLUSTER = Path(sys.executable).with_name("ariacluster")
+MOST_EXPOSED = 1.5
+"""Score of `systemd-analyze security`, out of 10. The node needs network access and little else."""
+
+# Use this checkout and its Python instead of an installed program, with shorter delays.
+HERE = f"""
+[Service]
+ExecStart=
+ExecStart={ARIACLUSTER} up --no-mdns --no-dht --allow-local
+ProtectHome=tmpfs
+BindReadOnlyPaths={" ".join(systemd.BROUGHT)}
+RestartSec=100ms
+"""
+
+PAGE = "import urllib.request as web; print(web.urlopen('http://127.0.0.1:8080/', timeout=10).read().decode())"
+
+analyzed = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not here")
+
+
+def analyze(*words: str | Path) -> str:
+    return subprocess.run(["systemd-analyze", *words], check=True, capture_output=True, text=True, timeout=60).stderr
+
+
+@analyzed
+def test_unit_file_is_valid(tmp_path: Path) -> None:
+    text = UNIT.read_text()
+    assert f"ExecStart={INSTALLED} up\n" in text
+    (tmp_path / UNIT.name).write_text(text.replace(INSTALLED, str(ARIACLUSTER)))
+    assert analyze("verify", "--man=no", tmp_path / UNIT.name) == ""
+
+
+@analyzed
+def test_service_is_sandboxed() -> None:
+    try:
+        ran = subprocess.run(
+            ["systemd-analyze", "security", "--offline=yes", "--no-pager", UNIT],
+            check=True, capture_output=True, text=True, timeout=60,
+        )  # fmt: skip
+    except subprocess.CalledProcessError as error:
+        pytest.skip(f"this systemd cannot analyze unit files: {error.stderr}")
+    level = re.search(r"exposure level for ariacluster.service: ([0-9.]+)", ran.stdout)
+    assert level and float(level[1]) <= MOST_EXPOSED, ran.stdout
+
+
+@pytest.fixture
+async def machine(tmp_path: Path) -> AsyncIterator[Systemd]:
+    if why_not := systemd.missing():
+        pytest.skip(f"no systemd of our own: {why_not}")
+    async with contextlib.AsyncExitStack() as stack:
+        try:
+            running = await stack.enter_async_context(systemd.booted(tmp_path / "root"))
+        except Failed as error:
+            pytest.skip(f"no systemd of our own: {error}")
+        yield running
+
+
+@pytest.fixture
+async def system(machine: Systemd) -> Systemd:
+    await machine.write(f"/etc/systemd/system/{UNIT.name}.d/here.conf", HERE)
+    await machine.run(ARIACLUSTER, "service", "install")
+    return machine
+
+
+async def start(system: Systemd) -> None:
+    """Start the service. On failure, raise with the node's last output."""
+    try:
+        await system.run("systemctl", "start", UNIT.name)
+    except Failed as error:
+        text = await system.run("journalctl", "--no-pager", "--lines=30", f"--unit={UNIT.name}")
+        raise Failed(f"{error}\n{text}") from None
+
+
+async def is_up(system: Systemd) -> bool:
+    shown = await system.show(UNIT.name, "ActiveState", "StatusText")
+    return shown["ActiveState"] == "active" and shown["StatusText"].startswith("up in cluster")
+
+
+async def test_service_runs_and_restarts_only_after_recoverable_failures(system: Systemd) -> None:
+    await start(system)
+    shown = await system.show(UNIT.name, "ActiveState", "MainPID")
+    assert shown["ActiveState"] == "active", "it reported readiness"
+    await until(lambda: is_up(system), "it says that it is up", timeout=30)
+
+    status = await system.run("cat", f"/proc/{shown['MainPID']}/status")
+    assert re.search(r"^NoNewPrivs:\s1$", status, re.M) and re.search(r"^Seccomp:\s2$", status, re.M)
+    assert re.search(r"^CapBnd:\s0+$", status, re.M) and not re.search(r"^Uid:\s0\s", status, re.M)
+
+    # The web app runs in the same service.
+    async def page() -> str:
+        try:
+            return await system.run(sys.executable, "-c", PAGE)
+        except Failed:  # the web app starts after the node
+            return ""
+
+    assert "Aria Cluster" in await until(page, "the web app answers", timeout=60)
+
+    # Downloads work, with aria2c in the same sandbox.
+    await system.run("systemd-run", "--unit=origin", "python3", "-m", "http.server", "9000", "--directory", str(ROOT))
+    added = await system.run(ARIACLUSTER, "-o", "json", "add", "http://127.0.0.1:9000/LICENSE")
+
+    async def here() -> str:
+        try:
+            return await system.run("cat", "/srv/aria-cluster/LICENSE")
+        except Failed:
+            return ""
+
+    try:
+        assert await until(here, "the file is there", timeout=30) == (ROOT / "LICENSE").read_text()
+    except TimeoutError:
+        pytest.fail(f"{added}\n{await system.run('journalctl', '--no-pager', f'--unit={UNIT.name}')}")
+    modes = await system.run("stat", "--format=%a %U", "/var/lib/ariacluster", "/srv/aria-cluster/LICENSE")
+    assert modes.splitlines() == ["700 ariacluster", "640 ariacluster"]
+
+    # After a kill, systemd restarts the node with its data.
+    await system.run("systemctl", "kill", "--kill-who=main", "--signal=KILL", UNIT.name)
+
+    async def again() -> bool:
+        return (await system.show(UNIT.name, "NRestarts"))["NRestarts"] == "1" and await is_up(system)
+
+    await until(again, "it is started again", timeout=30)
+    tasks = msgspec.json.decode(await system.run(ARIACLUSTER, "-o", "json", "task", "ls"))
+    assert [task["status"] for task in tasks] == ["completed"]
+
+    # A stop is graceful and leaves no process.
+    await system.run("systemctl", "stop", UNIT.name)
+    shown = await system.show(UNIT.name, "ActiveState", "Result", "ExecMainStatus")
+    assert shown == {"ActiveState": "inactive", "Result": "success", "ExecMainStatus": "0"}
+    with pytest.raises(Failed):
+        await system.run("pgrep", "aria2c")
+
+    # Temporary errors cause a restart.
+    await system.run("chown", "root", "/srv/aria-cluster")
+    with pytest.raises(Failed, match=r"error: The node cannot|Choose another folder"):
+        await start(system)
+    await system.run("chown", "ariacluster", "/srv/aria-cluster")
+    await until(lambda: is_up(system), "it is up once its folder can be written", timeout=30)
+    await system.run("systemctl", "stop", UNIT.name)
+
+    # Permanent errors don't.
+    await system.write("/etc/ariacluster/node.toml", "slot = 3\n")
+    with pytest.raises(Failed, match="Did you mean 'slots'"):
+        await start(system)
+    shown = await system.show(UNIT.name, "ActiveState", "ExecMainStatus", "NRestarts")
+    assert shown == {"ActiveState": "failed", "ExecMainStatus": "2", "NRestarts": "0"}
+
+    await system.run(ARIACLUSTER, "service", "remove")
+    with pytest.raises(Failed):
+        await system.run("systemctl", "cat", UNIT.name)
+    assert "slot" in await system.run("cat", "/etc/ariacluster/node.toml"), "settings stay"
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(not all(map(shutil.which, ("git", "pipx", "sudo"))), reason="needs git, pipx and sudo")
+async def test_installation_guide_works_as_written(machine: Systemd) -> None:
+    """Installs the last commit and its dependencies. `test_docker.py` covers the commands for Docker."""
+    for name in ("/etc/hosts", "/etc/resolv.conf"):  # often mounts, which the copy of the machine lacks
+        await machine.write(name, Path(name).read_text())
+    await machine.write("/etc/sudoers.d/ann", "Defaults !env_reset, !fqdn\nann ALL=NOPASSWD: ALL\n")
+    await machine.run("useradd", "--create-home", "ann")
+    await machine.run("git", "init", "--bare", "--initial-branch=main", "/home/ann/upstream")
+    await machine.run("git", "-C", "/home/ann/upstream", "fetch", "--depth=1", ROOT, "HEAD:main")
+    await machine.run("git", "clone", "/home/ann/upstream", "/home/ann/clone")
+    await machine.run("chown", "-R", "ann", "/home/ann")
+    session = ["--uid=ann", "-pDelegate=yes", "-pRuntimeDirectory=ann", "-EXDG_RUNTIME_DIR=/run/ann"]
+    await machine.run("systemd-run", *session, systemd.SYSTEMD, "--user")
+
+    async def run(command: str) -> str:
+        login = "export PATH=~/.local/bin:/usr/local/bin:/usr/bin XDG_RUNTIME_DIR=/run/ann; cd ~/clone"
+        return await machine.run("runuser", "ann", "-c", f"{login}; {command}", online="install ." in command)
+
+    async def is_ready() -> bool:
+        return "ready" in await run("curl -fso /dev/null localhost:8000/readyz && echo ready || true")
+
+    for command in commands_of("docs/installation.md"):
+        if "docker" in command:
+            continue
+        await run(command)
+        if command.endswith("service install"):
+            await until(is_ready, "the service is ready", timeout=60)
+            assert "Aria Cluster" in await run("curl -fsS localhost:8080")
+            await run("ariacluster status")
+            await run("sudo systemctl stop ariacluster" if command.startswith("sudo") else "ariacluster service remove")
+            assert not await is_ready()
+    await until(is_ready, "the service runs after the update and the backup", timeout=60)
+    assert "/srv/aria-cluster" in await run("ariacluster doctor --config /etc/ariacluster/node.toml || true")

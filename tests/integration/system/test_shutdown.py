@@ -1,0 +1,69 @@
+"""Graceful shutdown of a real node."""
+
+import asyncio
+from pathlib import Path
+from signal import SIGINT, SIGTERM, Signals
+
+import pytest
+
+from tests.support import nodes
+from tests.support.nodes import Node
+from tests.support.processes import until
+from tests.support.servers import origin
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+
+SIZE = 3_000_000
+
+
+@pytest.mark.smoke
+async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(tmp_path: Path) -> None:
+    # On a busy machine the restart takes longer than the tests' usual node timeout.
+    timeout = ("--node-timeout", "60")
+    async with origin.serving() as site, nodes.cluster(tmp_path, arguments=timeout) as cluster:
+        leader = await cluster.leader()
+        url = site.url(f"/bytes/{SIZE}/half", rate=700_000)
+        status, task = await leader.post("/tasks", {"url": url, "node": leader.name})
+        assert status == 201, task
+        await until(lambda: site.served[f"/bytes/{SIZE}/half"] > SIZE / 3, "a third is there", timeout=30)
+
+        leader.process.signal(SIGTERM)
+        assert await leader.process.wait(timeout=20) == 0
+        for other in cluster.living():
+            status, now = await other.get("/status")
+            led_by = now["cluster"]["leader"]
+            assert led_by and led_by["name"] != leader.name, "no election is needed"
+        assert await leader.process.family() == []
+        text = await leader.process.text()
+        assert "event=stopping" in text and "event=stopped" in text
+
+        site.throttle(f"/bytes/{SIZE}/half", None)
+        await leader.start("--no-mdns", *timeout)
+        await leader.ready()
+        [done] = await cluster.finished([task["id"]])
+        assert (done["status"], done["attempt"]) == ("completed", 1), done["failures"]
+        assert site.served[f"/bytes/{SIZE}/half"] < SIZE * 1.5, "the download resumed"
+
+
+@pytest.mark.parametrize("number", [SIGTERM, SIGINT])
+async def test_repeated_signals_still_stop_gracefully(number: Signals, tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 1) as cluster:
+        [node] = cluster.nodes
+        while node.process.running:
+            node.process.signal(number)
+            await asyncio.sleep(0.005)
+        assert node.process.returncode == 0, await node.process.text()
+        assert "event=stopped" in await node.process.text()
+        assert await node.process.family() == []
+
+
+@pytest.mark.parametrize("moment", ["event=starting", 'event="aria2 started"', 'event="creating cluster"'])
+async def test_signal_during_startup_stops_gracefully(moment: str, tmp_path: Path) -> None:
+    node = Node("early", tmp_path, "stopping")
+    await node.start("--no-mdns")
+    await node.process.wait_for_text(moment, timeout=20)
+    node.process.signal(SIGINT)
+    assert await node.process.wait(timeout=20) == 0
+    text = await node.process.text()
+    assert "Traceback" not in text and "event=stopped" in text
+    assert await node.process.family() == []

@@ -1,0 +1,170 @@
+"""Calls between nodes without a network: the client calls the services of the other node directly."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from ariacluster.domain.errors import AriaClusterError, Forbidden, PayloadTooLarge, Unavailable
+from ariacluster.protocol.resources import LiveResource, TaskFilesResource
+from ariacluster_node.cluster.peer_client import FileRange, PeerResponse
+from ariacluster_node.cluster.peer_messages import (
+    MAX_REPORT,
+    Overview,
+    ReportFrame,
+    decode_overview,
+    decode_report,
+    encode,
+)
+from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.worker.heartbeats import LeaderStream
+
+if TYPE_CHECKING:
+    from tests.support.fakes.site import SiteNode
+
+
+class FakePeerClient:
+    """Implement `PeerClient` for all nodes of one test. `nodes` by the address of their API (`host:port`).
+
+    Nodes in `unreachable` answer no call; `disconnect` ends open report streams. A `key` other than the cluster's is
+    refused. `damage` is applied to every block of a partial download on its way.
+
+    `calls` records every call as its name and address, `frames` every report and `blocks` every block (task, path,
+    offset, length) that arrived, `max_concurrent_blocks` how many blocks were requested at the same time.
+    """
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, SiteNode] = {}
+        self.unreachable: set[str] = set()
+        self.key: bytes | None = None
+        self.damage: Callable[[bytes], bytes] = lambda data: data
+        self.calls: list[tuple[str, str]] = []
+        self.frames: list[ReportFrame] = []
+        self.blocks: list[tuple[str, str, int, int]] = []
+        self.max_concurrent_blocks = 0
+        self._concurrent_blocks = 0
+        self._streams: set[FakeReportStream] = set()
+
+    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
+        return await (await self._call("request_join", api_address)).local_node.admit(join_request)
+
+    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+        return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
+
+    async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
+        return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, relayed=True)
+
+    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+        node = await self._call("fetch_files", api_address)
+        return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
+
+    async def read_file(self, api_address: str, part: FileRange) -> bytes:
+        return await (await self._call("read_file", api_address)).file_sender.read(part)
+
+    async def file_digest(self, api_address: str, part: FileRange) -> str:
+        return await (await self._call("file_digest", api_address)).file_sender.digest(part)
+
+    def request_file(
+        self, api_address: str, method: str, path: str, headers: Mapping[str, str]
+    ) -> AbstractAsyncContextManager[PeerResponse]:
+        raise Unavailable("Files are read through real nodes only.")
+
+    async def transfer_leadership(self, api_address: str, node: str) -> None:
+        await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, relayed=True)
+
+    async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
+        await (await self._call("send_document", api_address)).documents.accept(digest, data)
+
+    async def fetch_document(self, api_address: str, digest: str) -> bytes:
+        return await (await self._call("fetch_document", api_address)).documents.read(digest)
+
+    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
+        return await (await self._call("describe_partial", api_address)).handoff_source.describe_partial(
+            task_id, attempt
+        )
+
+    async def read_partial(
+        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
+    ) -> bytes:
+        self._concurrent_blocks += 1
+        self.max_concurrent_blocks = max(self.max_concurrent_blocks, self._concurrent_blocks)
+        try:
+            source = (await self._call("read_partial", api_address)).handoff_source
+            data = await source.read(task_id, attempt, file.path, offset, length)
+            await asyncio.sleep(0)
+        finally:
+            self._concurrent_blocks -= 1
+        if self.damage(data) != data:
+            raise Unavailable(f"A block of {file.path} from {api_address} arrived damaged.")
+        self.blocks.append((task_id, file.path, offset, length))
+        return data
+
+    @asynccontextmanager
+    async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:
+        leader = await self._call("report_stream", api_address)
+        membership = leader.local_node.membership
+        if self.key is not None and membership is not None and self.key.hex() != membership.key:
+            raise Forbidden("The key is not this cluster's key.")
+        with leader.heartbeats.listen() as leader_stream:
+            stream = FakeReportStream(self, api_address, leader_stream)
+            self._streams.add(stream)
+            try:
+                yield stream
+            finally:
+                self._streams.discard(stream)
+                stream.end(Unavailable("The stream was closed."))
+
+    def disconnect(self, api_address: str) -> None:
+        """End every report stream to that node."""
+        for stream in self._streams:
+            if stream.api_address == api_address:
+                stream.end(Unavailable(f"The connection to {api_address} is lost."))
+
+    async def _call(self, name: str, api_address: str) -> "SiteNode":
+        self.calls.append((name, api_address))
+        await asyncio.sleep(0)
+        if api_address in self.unreachable or api_address not in self.nodes:
+            raise Unavailable(f"{api_address} does not answer.")
+        return self.nodes[api_address]
+
+
+class FakeReportStream:
+    """Implement `ReportStream`. Frames are encoded and decoded as on a real stream."""
+
+    def __init__(self, peers: FakePeerClient, api_address: str, leader_stream: LeaderStream) -> None:
+        self.api_address = api_address
+        self._peers = peers
+        self._leader_stream = leader_stream
+        self._ended: asyncio.Future[AriaClusterError] = asyncio.get_running_loop().create_future()
+
+    def end(self, reason: AriaClusterError) -> None:
+        if not self._ended.done():
+            self._ended.set_result(reason)
+
+    async def send(self, frame: ReportFrame) -> None:
+        await asyncio.sleep(0)
+        data = encode(frame)
+        if len(data) > MAX_REPORT:
+            raise PayloadTooLarge(f"A report has at most {MAX_REPORT} bytes.")
+        if self.api_address in self._peers.unreachable:
+            self.end(Unavailable(f"{self.api_address} does not answer."))
+        if self._ended.done():
+            raise Unavailable(self._ended.result().detail)
+        try:
+            self._leader_stream.receive(decode_report(data))
+        except AriaClusterError as error:  # raised at the sender's next receive
+            self.end(error)
+        else:
+            self._peers.frames.append(frame)
+
+    async def receive(self) -> Overview:
+        next_frame = asyncio.ensure_future(self._leader_stream.next())
+        try:
+            either: set[asyncio.Future[Any]] = {next_frame, self._ended}
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            if self._ended.done():
+                raise self._ended.result()
+            return decode_overview(encode(next_frame.result()))
+        finally:
+            next_frame.cancel()

@@ -1,0 +1,237 @@
+"""Complete nodes in one process: the real services, wired as in a real node, on fake adapters."""
+
+import asyncio
+import contextlib
+import shutil
+import tempfile
+import weakref
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.resources import TaskResource
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
+from ariacluster_node.storage.interface import PublishedFile
+from ariacluster_node.storage.published_files import FileList, PublishedFiles
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.status_report import StatusReport
+from ariacluster_node.wiring import Adapters, Wiring
+from tests.support.fakes.clock import FakeClock
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
+from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
+from tests.support.fakes.download_storage import FakeDownloadStorage
+from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.machine import FakeMachine
+from tests.support.fakes.notification_sender import FakeNotificationSender
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.fakes.peer_client import FakePeerClient
+
+WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32, peers={})
+SPEC = TaskSpec(urls=("http://origin/file.bin",))
+ROOM = 10**12
+
+
+class RecordingDataFolder(DataFolder):
+    """Also list each membership as soon as its saving begins."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.memberships: list[Membership] = []
+
+    async def save_membership(self, membership: Membership) -> None:
+        self.memberships.append(membership)
+        await super().save_membership(membership)
+
+
+class SiteNode(Wiring):
+    """One node with its services. The test decides when its loops run (`lifecycle.background_tasks`).
+
+    `settings` override those of `config.Settings`.
+    """
+
+    def __init__(
+        self,
+        site: "FakeSite",
+        name: str,
+        *,
+        node_id: str = "",
+        membership: Membership | None = WELCOME,
+        invited_by: Sequence[str] = (),
+        machine_clock: FakeClock | None = None,
+        **settings: Any,
+    ) -> None:
+        me = Member(
+            id=node_id or name * 8,
+            name=name,
+            address=name,
+            port=8000,
+            raft_address=f"{name}:8001",
+            slots=2,
+            version="0.1.0",
+            command_version=COMMAND_VERSION,
+        )
+        self.api_address = f"{name}:8000"
+        self.address = name
+        """The machine's own address."""
+        self.machine_clock = site.clock if machine_clock is None else machine_clock
+        self.clock = ClusterClock(self.machine_clock)
+        self.discovery = FakeDiscovery(site.air) if site.multicast else None
+        self.downloader = FakeDownloader(slots=me.slots)
+        self.storage = FakeDownloadStorage()
+        self.machine = FakeMachine()
+        self.origin_probe = FakeOriginProbe()
+        data = Path(tempfile.mkdtemp(prefix="ariacluster-test-node-"))
+        self.data_folder = RecordingDataFolder(data)
+        self.download_folder = data / "downloads"
+        self._file_list = FileList(data / "files.sqlite")
+        weakref.finalize(self, _delete, data, self._file_list)
+        adapters = Adapters(
+            clock=self.clock,
+            downloader=self.downloader,
+            storage=self.storage,
+            published_files=PublishedFiles(self.download_folder, me.id, self._file_list),
+            data_folder=self.data_folder,
+            peer_client=site.peers,
+            peer_addresses=PeerAddresses(),
+            discovery=self.discovery,
+            origin_probe=self.origin_probe,
+            notification_sender=site.notification_sender,
+            cluster_key=self._key,
+            create_machine=lambda _: self.machine,
+            current_address=self._current_address,
+        )
+        base = Settings(data=str(data), dir=str(self.download_folder), mdns=site.multicast, join=list(invited_by))
+        super().__init__(msgspec.structs.replace(base, allow_local=True, **settings), adapters, me, membership, {})
+        self.consensus = FakeConsensus(self.replica, cluster=site.consensus, me=me.id, listens=me.raft_address)
+        site.peers.nodes[self.api_address] = self
+
+    def _key(self) -> bytes | None:
+        return bytes.fromhex(self.local_node.membership.key) if self.local_node.membership else None
+
+    async def _current_address(self) -> str:
+        return self.address
+
+    async def submit(self, create: TaskCreate, key: str | None = None) -> TaskResource:
+        """Submit a task as `POST /tasks` does."""
+        return self.task_actions.show(await self.submissions.submit(create, key))
+
+    async def join_log(self) -> None:
+        """Start the consensus, and let the services use it."""
+        self.consensus._bootstrap = self.local_node.creates_log
+        await self.consensus.start()
+        self.replica.attach(self.consensus)
+
+    def renewed_worker(self) -> None:
+        """Replace the worker with a new one on the same downloader and folders, as after a crash."""
+        self.worker = self.create_worker()
+
+    def publish(self, task_id: str, files: Mapping[str, bytes]) -> None:
+        """Write files to the download folder, and list them as the task's."""
+        published = []
+        for path, data in files.items():
+            file = self.download_folder / path
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(data)
+            published.append(PublishedFile(path, len(data), file.stat().st_mtime_ns))
+        self._file_list.record({task_id: published})
+
+    def task(self, task_id: str) -> Task:
+        return self.replica.state.tasks[task_id]
+
+    def row(self, task_id: str) -> Callable[[], str]:
+        """Return a function that gives the task's current state, or `gone`."""
+        return lambda: self.task(task_id).state.value if task_id in self.replica.state.tasks else "gone"
+
+
+def _delete(data: Path, file_list: FileList) -> None:
+    file_list.close()
+    shutil.rmtree(data, ignore_errors=True)
+
+
+class FakeSite:
+    """The shared environment of a test's nodes. `nodes` is keyed by name."""
+
+    def __init__(self, *, multicast: bool = False) -> None:
+        self.multicast = multicast
+        self.clock = FakeClock()
+        self.consensus = FakeCluster()
+        self.notification_sender = FakeNotificationSender()
+        self.air = FakeMulticast()
+        self.peers = FakePeerClient()
+        self.nodes: dict[str, SiteNode] = {}
+
+    async def up(self, names: str) -> list[SiteNode]:
+        """Start established voters: in the log, registered, with running downloaders. The first is the leader."""
+        nodes = [SiteNode(self, name) for name in names]
+        self.consensus.voters += [node.me.id for node in nodes]
+        for node in nodes:
+            await node.join_log()
+            await node.downloader.start()
+            self.nodes[node.me.name] = node
+        await self.settled()
+        await self.commit(*(Register(node.me) for node in nodes))
+        return nodes
+
+    def report_from(self, *names: str, problem: str = "") -> None:
+        """Give all nodes a fresh report with plenty of free space from these nodes."""
+        for node in self.nodes.values():
+            for name in names:
+                report = StatusReport(node=self.nodes[name].me.id, disk_free=ROOM, disk_total=ROOM, problem=problem)
+                node.node_status.update(report)
+
+    def leader(self) -> SiteNode:
+        return next(node for node in self.nodes.values() if node.me.id == self.consensus.leader)
+
+    async def commit(self, *commands: Command) -> None:
+        """Commit the commands and wait until every node has applied them."""
+        assert await self.leader().replica.propose(commands) == [None] * len(commands)
+        await self.settled()
+
+    async def settled(self) -> None:
+        """Wait until every reachable node has applied all commits."""
+        await until(
+            lambda: all(
+                node.consensus.status().ready and node.consensus.status().applied == self.consensus.last
+                for node in self.nodes.values()
+                if node.consensus.status().leader
+            )
+        )
+
+
+async def site_with_tasks(count: int) -> FakeSite:
+    """Return a site with the node `m` and this many pending tasks."""
+    site = FakeSite()
+    await site.up("m")
+    await site.commit(*(Submit(f"{n:016x}", TaskSpec(urls=(f"http://origin/{n}",))) for n in range(count)))
+    return site
+
+
+async def until(condition: Callable[[], bool], within_s: float = 5.0) -> None:
+    """Return once the condition holds; fails after `within_s`."""
+    deadline = asyncio.get_running_loop().time() + within_s
+    while not condition():
+        assert asyncio.get_running_loop().time() < deadline, "the condition was not met in time"
+        await asyncio.sleep(0.001)
+
+
+async def turns(count: int = 20) -> None:
+    """Run the event loop for several iterations. Use it to check that something does *not* happen."""
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+@contextlib.asynccontextmanager
+async def working(*nodes: SiteNode) -> AsyncIterator[None]:
+    """Run the workers of these nodes."""
+    async with background_tasks(*(node.worker.run() for node in nodes)):
+        yield
