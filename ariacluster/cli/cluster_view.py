@@ -1,4 +1,4 @@
-"""Status, node and event views."""
+"""Views of the cluster's status and of its nodes."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.safe_text import elide, plain
+from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import (
     LEADER,
     TASK_ICONS,
@@ -23,7 +23,7 @@ from ariacluster.cli.tables_and_bars import (
 )
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState
-from ariacluster.protocol.resources import ClusterResource, HistoryEntry, NodeResource, StatusResource
+from ariacluster.protocol.resources import ClusterResource, NodeResource, StatusResource
 
 _OVERVIEW_COLUMNS = [
     Column(),
@@ -292,51 +292,3 @@ def _witness(node: NodeResource) -> str:
 
 def _accepts_tasks(node: NodeResource) -> bool:
     return node.status == "online" and not node.problem
-
-
-EVENT_ICONS = {
-    "task_completed": ("✓", "green"),
-    "task_failed": ("✗", "red"),
-    "task_attempt_failed": ("↻", "yellow"),
-    "task_error": ("!", "red"),
-    "task_lost": ("↻", "yellow"),
-    "task_canceled": ("⊘", "bright_black"),
-    "task_started": ("↓", "bold blue"),
-    "task_moved": ("→", "cyan"),
-    "node_lost": ("○", "red"),
-    "node_left": ("○", "red"),
-    "node_joined": ("●", "green"),
-    "node_back": ("●", "green"),
-    **dict.fromkeys(("node_problem", "node_aria2_crashed", "node_clock_wrong", "majority_lost"), ("!", "red")),
-    **dict.fromkeys(("node_healthy", "node_clock_right", "majority_restored", "cluster_recovered"), ("●", "green")),
-    "leader_elected": ("★", "yellow"),
-}
-"""By kind of event; all others get a dot."""
-
-MIN_WIDTH_FOR_DATE = 60
-
-OTHER_EVENT_ICON = ("·", "bright_black")
-
-
-def event_line(entry: HistoryEntry, width: int, *, short: bool = False) -> Text:
-    """Return an event on one line; `short`: without the date, cut to `width`."""
-    head = _time_and_icon(entry, short=short)
-    sentence = elide(entry.text, width - head.cell_len) if short else plain(entry.text)
-    return head.append(sentence).append(_requested_by(entry), style="dim")
-
-
-def event_lines(entry: HistoryEntry, width: int) -> list[Text]:
-    """Return an event with its text wrapped and indented."""
-    body = Text(plain(entry.text)).append(_requested_by(entry), style="dim")
-    return indent_wrapped(_time_and_icon(entry, short=width < MIN_WIDTH_FOR_DATE), body, width)
-
-
-def _time_and_icon(entry: HistoryEntry, *, short: bool) -> Text:
-    symbol, style = EVENT_ICONS.get(entry.kind, OTHER_EVENT_ICON)
-    local = entry.at.astimezone()
-    when = f"{local:%H:%M:%S}" if short else f"{local:%Y-%m-%d %H:%M:%S}"
-    return Text.assemble((when, "dim"), "  ", (symbol, style), " ", no_wrap=True, end="")
-
-
-def _requested_by(entry: HistoryEntry) -> str:
-    return f"  ({plain(entry.requested_by)})" if entry.requested_by else ""

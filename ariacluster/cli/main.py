@@ -48,7 +48,7 @@ COMMANDS = {
 """The first paragraph of each command's help. It is repeated here, so that `--help` imports no command."""
 
 PROGRAMS = ("up", "ui", "doctor")
-"""These share the module `programs`. Every other command has a module of its name in `cli/commands`."""
+"""These share the module `up_ui_doctor`. Every other command has a module of its name in `cli/commands`."""
 
 HIDDEN = {"create": "add", "tasks": "task", "workers": "node"}
 """Aliases and their modules."""
@@ -86,7 +86,7 @@ def build() -> TyperGroup:
     app.callback(invoke_without_command=True, epilog=epilog)(common)
     root = typer.main.get_group(app)
     for name, summary in COMMANDS.items():
-        root.add_command(LazyCommand(name, module="programs" if name in PROGRAMS else name, help=summary))
+        root.add_command(LazyCommand(name, module="up_ui_doctor" if name in PROGRAMS else name, help=summary))
     version_help, version_example = "Show the version of this program.", example_text(["ariacluster version"])
     root.add_command(CommandWithSections("version", callback=print_version, help=version_help, epilog=version_example))
     for name, module in HIDDEN.items():

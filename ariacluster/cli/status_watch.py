@@ -13,12 +13,12 @@ from ariacluster import units
 from ariacluster.cli.cluster_view import (
     cluster_problem_lines,
     drain_lines,
-    event_line,
     header_lines,
     status_document,
     status_line,
     task_count_lines,
 )
+from ariacluster.cli.event_view import event_line
 from ariacluster.cli.fullscreen import QUIT_HINT, show
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import progress_rows

@@ -42,7 +42,7 @@ from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import LocalMachine, host_name, local_address
 from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.systemd import SystemdNotifier
 from ariacluster_node.wiring import Adapters, Wiring
 

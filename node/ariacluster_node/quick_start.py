@@ -11,7 +11,7 @@ from typing import NoReturn
 
 import typer.main
 
-from ariacluster.cli.commands import programs
+from ariacluster.cli.commands import up_ui_doctor
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output
 from ariacluster.cli.progress_view import TEMPORARY_NODE
@@ -130,7 +130,7 @@ def _add(node: RunningNode, for_add: Sequence[str]) -> list[str]:
 
 
 def _command(*arguments: str) -> list[str]:
-    return [programs.find("ariacluster") or "ariacluster", *arguments]
+    return [up_ui_doctor.find("ariacluster") or "ariacluster", *arguments]
 
 
 def _replace_process(command: list[str]) -> NoReturn:

@@ -8,7 +8,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, host_port
 from ariacluster.messages import to_text
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.api_resources import event_message
+from ariacluster_node.events.history_query import event_message
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.logs import printable

@@ -60,7 +60,7 @@ from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.live_details import LiveDetails

@@ -7,7 +7,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import parse_address
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.system.node_info import NodeInfo
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 from tests.support.servers import serving
 
 OWN = NodeInfo(node_id="a", node_name="a", cluster_name="c", address="198.51.100.1", port=8000)

@@ -15,9 +15,9 @@ from ariacluster.domain.settings import Strategy
 from ariacluster.domain.task import Priority, spec_hash
 from ariacluster.messages import to_text
 from ariacluster.units import format_wait
+from ariacluster_node.events.history_query import event_message
 from ariacluster_node.scheduler.decisions import candidates, decide
 from ariacluster_node.scheduler.placement import explain, origin_wait_reason
-from ariacluster_node.state.api_resources import event_message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Cancel,

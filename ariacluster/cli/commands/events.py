@@ -5,9 +5,9 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from ariacluster.cli.cluster_view import event_lines
 from ariacluster.cli.command_groups import Invocation, command
 from ariacluster.cli.commands.completion import complete_nodes, complete_tasks
+from ariacluster.cli.event_view import event_lines
 from ariacluster.cli.output import Output
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.event_kinds import Kind

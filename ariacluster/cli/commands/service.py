@@ -11,7 +11,7 @@ from typing import NamedTuple
 import typer
 
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands.programs import find
+from ariacluster.cli.commands.up_ui_doctor import find
 from ariacluster.domain.errors import StartFailed
 
 NAME = "ariacluster.service"

@@ -42,7 +42,7 @@ from ariacluster_node.cluster.peer_messages import (
 )
 from ariacluster_node.storage.interface import Partial, PartialFile
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 
 T = TypeVar("T")
 

@@ -1,13 +1,16 @@
-"""Read and follow the history of events, which is part of the cluster state."""
+"""Read and follow the history of events in the cluster state, and put its entries into words."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.protocol.resources import HistoryEntry
+from ariacluster.messages import message, to_text
+from ariacluster.protocol.resources import (
+    HistoryEntry,
+)
 from ariacluster.protocol.routes import DEFAULT_LIMIT
-from ariacluster_node.state.api_resources import history_entry
+from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -94,3 +97,32 @@ def parse_kind(name: str, *, field: str = "kind") -> Kind:
         return Kind(name)
     except ValueError:
         raise InvalidInput("request.kind", name=repr(name), valid=", ".join(Kind), field=field) from None
+
+
+def history_entry(entry: Entry) -> HistoryEntry:
+    """Return a history entry as shown by the API."""
+    text = event_message(entry)
+    return HistoryEntry(
+        seq=entry.seq,
+        at=to_datetime(entry.at),
+        kind=entry.kind.value,
+        text=to_text(text),
+        text_code=text,
+        task=entry.task or None,
+        task_name=entry.name or None,
+        node=entry.node or None,
+        node_name=entry.node_name or None,
+        requested_by=entry.requested_by,
+        count=entry.count,
+    )
+
+
+def event_message(entry: Entry) -> str:
+    """Return what happened as a message."""
+    return message(
+        f"event.{entry.kind}",
+        n=entry.count,
+        name=entry.name or entry.task,
+        node=entry.node_name or entry.node,
+        detail=entry.detail or entry.node_name,
+    )

@@ -14,8 +14,8 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput
 from ariacluster.messages import message, to_text
+from ariacluster_node.events.history_query import event_message
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender, SendMessage
-from ariacluster_node.state.api_resources import event_message
 from ariacluster_node.state.commands import MarkNotified
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.history import Entry

@@ -19,8 +19,7 @@ from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatusTable
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.events.history_query import HistoryService
-from ariacluster_node.state.api_resources import history_entry
+from ariacluster_node.events.history_query import HistoryService, history_entry
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult

@@ -30,7 +30,7 @@ from ariacluster_node.raft.pysyncobj_patch import check_version, now
 from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.thread import LoopBridge, RaftConfig, RaftThread
 from ariacluster_node.raft.timing import Timing
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 
 log = structlog.get_logger()
 

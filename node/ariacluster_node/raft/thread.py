@@ -27,7 +27,7 @@ from ariacluster_node.raft.timing import Timing
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.transport.sockets import Sockets
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 
 log = structlog.get_logger()
 

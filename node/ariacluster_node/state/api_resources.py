@@ -1,4 +1,4 @@
-"""Convert domain objects to API resources, and history entries to messages."""
+"""Convert tasks and nodes to API resources."""
 
 import posixpath
 from datetime import UTC, datetime
@@ -11,7 +11,6 @@ from ariacluster.messages import message, parse, to_text
 from ariacluster.protocol.resources import (
     AttemptResource,
     FileResource,
-    HistoryEntry,
     LocationResource,
     NamedId,
     NodeResource,
@@ -20,7 +19,6 @@ from ariacluster.protocol.resources import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.file_locations import result_at
-from ariacluster_node.state.history import Entry
 from ariacluster_node.state.retry import LOCAL_SERVER
 from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
@@ -197,32 +195,3 @@ def _code(text: str) -> str:
 
 def _file(entry: FileEntry) -> FileResource:
     return FileResource(path=entry.path, length=entry.length)
-
-
-def history_entry(entry: Entry) -> HistoryEntry:
-    """Return a history entry as shown by the API."""
-    text = event_message(entry)
-    return HistoryEntry(
-        seq=entry.seq,
-        at=to_datetime(entry.at),
-        kind=entry.kind.value,
-        text=to_text(text),
-        text_code=text,
-        task=entry.task or None,
-        task_name=entry.name or None,
-        node=entry.node or None,
-        node_name=entry.node_name or None,
-        requested_by=entry.requested_by,
-        count=entry.count,
-    )
-
-
-def event_message(entry: Entry) -> str:
-    """Return what happened as a message."""
-    return message(
-        f"event.{entry.kind}",
-        n=entry.count,
-        name=entry.name or entry.task,
-        node=entry.node_name or entry.node,
-        detail=entry.detail or entry.node_name,
-    )

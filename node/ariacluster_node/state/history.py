@@ -1,6 +1,6 @@
 """The newest events of the cluster in log order, the same on every node. Written only by `state_machine.apply`.
 
-An entry is data; `api_resources` makes the sentence. If one proposal causes many events of the same kind, one
+An entry is data; `events.history_query` makes the sentence. If one proposal causes many events of the same kind, one
 entry counts them all, so that ten thousand submits do not displace everything else.
 """
 

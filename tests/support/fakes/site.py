@@ -23,7 +23,7 @@ from ariacluster_node.storage.published_files import FileList, PublishedFiles
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.clock import FakeClock

@@ -12,8 +12,9 @@ from pathlib import Path
 import msgspec
 
 from ariacluster.domain.task import name_of
+from ariacluster_node.events.history_query import history_entry
 from ariacluster_node.state import log_codec, snapshot
-from ariacluster_node.state.api_resources import history_entry, task_resource
+from ariacluster_node.state.api_resources import task_resource
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Proposal
 from ariacluster_node.state.merge_rules import export_commands

@@ -7,8 +7,8 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import FailureKind, Result, TaskSpec
 from ariacluster.messages import to_text
+from ariacluster_node.events.history_query import event_message, history_entry
 from ariacluster_node.state import history
-from ariacluster_node.state.api_resources import event_message, history_entry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,

@@ -12,7 +12,7 @@ import structlog
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.raft.transport.connection import Stream, StreamHandler
-from ariacluster_node.system.peer_addresses import PeerAddresses
+from ariacluster_node.system.peer_address_check import PeerAddresses
 
 DIAL_TIMEOUT_S = 3.0
 """For all addresses of a name together."""
