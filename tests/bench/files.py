@@ -11,8 +11,8 @@ import aiohttp
 from rich.console import Console
 
 from tests.bench.dispatch.lines import Line, Report, show
-from tests.lab.downloads import LanOrigin, all_completed, submit
-from tests.lab.host import Host
+from tests.lab.downloads import all_completed, submit
+from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived, interrupt_copy
 from tests.lab.test_handoff import lan

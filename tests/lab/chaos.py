@@ -21,8 +21,8 @@ import aiohttp
 import msgspec
 import psutil
 
-from .downloads import FINAL, STAGING, LanOrigin, staging_leftovers
-from .host import Host, Refused
+from .downloads import FINAL, STAGING, staging_leftovers
+from .host import Host, LanOrigin, Refused
 from .lab import Lab
 
 FLAGS = ("--node-timeout", "4", "--slots", "8")

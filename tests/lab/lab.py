@@ -21,8 +21,7 @@ from tests.support import processes
 from . import control
 from .available import available, namespaces, path
 from .control import LabError
-from .downloads import LanOrigin
-from .host import Facts, Host
+from .host import Facts, Host, LanOrigin
 from .machine import ROOT
 
 T = TypeVar("T")

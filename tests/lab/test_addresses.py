@@ -24,8 +24,7 @@ from ariacluster_node.system.node_info import Membership
 from tests.integration.security.test_raft_hostile import secret_of
 
 from . import available
-from .downloads import LanOrigin
-from .host import Host
+from .host import Host, LanOrigin
 from .lab import Lab
 
 pytestmark = [

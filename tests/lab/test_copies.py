@@ -6,8 +6,8 @@ import re
 import pytest
 
 from . import available
-from .downloads import STAGING, LanOrigin, all_completed, found, submit
-from .host import Host
+from .downloads import STAGING, all_completed, found, submit
+from .host import Host, LanOrigin
 from .lab import Lab
 from .test_handoff import ALLOWED, QUICK, lan
 

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from . import available
-from .downloads import ALONE, LanOrigin, all_completed, arriving, downloading, found, on, submit, tasks, tidy
-from .host import Host
+from .downloads import ALONE, all_completed, arriving, downloading, found, on, submit, tasks, tidy
+from .host import Host, LanOrigin
 from .lab import Lab
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), available.needed]

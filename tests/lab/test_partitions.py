@@ -20,8 +20,8 @@ import pytest_asyncio
 from ariacluster.protocol.routes import STALE
 
 from . import available
-from .downloads import ALONE, LanOrigin, tasks
-from .host import Host
+from .downloads import ALONE, tasks
+from .host import Host, LanOrigin
 from .lab import Lab
 
 pytestmark = [

@@ -9,8 +9,7 @@ import time
 from collections.abc import Callable
 
 from ariacluster_node.aria2.binary import locate
-from tests.lab.downloads import LanOrigin
-from tests.lab.host import Host
+from tests.lab.host import Host, LanOrigin
 from tests.lab.lab import Lab
 from tests.support import processes
 
