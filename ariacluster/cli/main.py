@@ -1,6 +1,7 @@
 """The `ariacluster` program: its commands, each imported when it runs."""
 
 import os
+import re
 import sys
 from collections.abc import Sequence
 from typing import Annotated
@@ -94,6 +95,13 @@ def build() -> TyperGroup:
     return root
 
 
+def _rejoin_bash_words() -> None:
+    """Undo bash's split at `:` and `=` before the cursor. Typer would take the parts of a `--url` for arguments."""
+    words, cursor = os.environ["COMP_WORDS"].split("\n"), int(os.environ["COMP_CWORD"])
+    before = re.sub(r"(?m)^(--[\w-]+)\n=$", r"\1", "\n".join(words[:cursor]).replace("\n:\n", ":")).split("\n")
+    os.environ.update(COMP_WORDS="\n".join(before + words[cursor:]), COMP_CWORD=str(len(before)))
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line with `arguments` (default: those of the process) and return the exit code."""
     use_ascii_fallbacks()
@@ -102,6 +110,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         arguments = [*arguments[1:], "--help"]
     if COMPLETION_VARIABLE in os.environ:
         typer.main.get_install_completion_arguments()  # Typer registers its shells only when it creates these options
+        if "COMP_WORDS" in os.environ:
+            _rejoin_bash_words()
     try:
         build()(args=arguments, prog_name="ariacluster", complete_var=COMPLETION_VARIABLE)
     except SystemExit as end:

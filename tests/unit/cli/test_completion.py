@@ -124,9 +124,11 @@ def shell(name: str, script: str, url: str, folder: Path) -> str:
 async def test_bash(api: ServedApi, tmp_path: Path) -> None:
     script = (
         'tab() { COMP_WORDS=(ariacluster "$@") COMP_CWORD=$#; _ariacluster_completion ariacluster; echo ${COMPREPLY[@]}; }; '
-        "tab --version ta; tab node drain ''; tab settings set strategy = ra; tab add --tag a = --node p"
+        "tab --version ta; tab node drain ''; tab settings set strategy = ra; tab add --tag a = --node p; "
+        f"tab task ls --state = fai; ARIACLUSTER_URL={NOBODY} tab --url = http : //127.0.0.1 : {api.port} node drain p"
     )
-    assert await asyncio.to_thread(shell, "bash", script, api.url, tmp_path) == "task\nalpha pi\nrandom\npi\n"
+    lines = (await asyncio.to_thread(shell, "bash", script, api.url, tmp_path)).splitlines()
+    assert lines == ["task", "alpha pi", "random", "pi", "failed", "pi"]
 
 
 async def test_fish(api: ServedApi, tmp_path: Path) -> None:
