@@ -323,7 +323,7 @@ class Node:
             async with lifecycle.background_tasks(*map(lifecycle.keep_running, services)):
                 return await self._wait_for_merge()
         except asyncio.CancelledError:
-            await self._wiring.voter_manager.release_vote()
+            await self._wiring.voter_changes.release_vote()
             await self._wiring.heartbeats.report_stop()
             raise
         finally:

@@ -37,10 +37,10 @@ from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatusTable
+from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.cluster.voter_changes import VoterManager
+from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
@@ -123,7 +123,7 @@ class Wiring:
         self.adapters = adapters
         self.me = me
         self.replica = Replica(me.id, adapters.clock)
-        self.node_status = NodeStatusTable(self.replica, adapters.clock)
+        self.node_status = NodeStatuses(self.replica, adapters.clock)
         self.credentials = CredentialStore(adapters.cluster_key)
         self._create_cluster_services(membership)
         self._create_task_services(permissions)
@@ -138,7 +138,7 @@ class Wiring:
         """List the background services that run while the node is in a cluster. They start again in the next one."""
         services: list[Service] = [
             self.local_node.run,
-            self.voter_manager.run,
+            self.voter_changes.run,
             self.task_scheduler.run,
             self.copy_scheduler.run,
             CopyAudit(self.replica, self.adapters.published_files, self.adapters.storage).run,
@@ -208,7 +208,7 @@ class Wiring:
         self.cluster_merge = ClusterMerge(
             self.local_node, replica, self.discovered, self.bootstrap, adapters.data_folder, clock, self.credentials
         )
-        self.voter_manager = VoterManager(replica, clock)
+        self.voter_changes = VoterChanges(replica, clock)
         self.lost_node_monitor = LostNodeMonitor(
             replica, self.node_status, clock, node_timeout=settings.node_timeout, forget_after=settings.forget_after
         )

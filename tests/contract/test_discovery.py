@@ -19,11 +19,11 @@ Make = Callable[[], Discovery]
 
 @pytest.fixture(params=["fake", "mdns"])
 async def make(request: pytest.FixtureRequest) -> AsyncIterator[Make]:
-    air = FakeMulticast()
+    fake_multicast = FakeMulticast()
     made: list[Discovery] = []
 
     def one() -> Discovery:
-        made.append(FakeDiscovery(air) if request.param == "fake" else ZeroconfDiscovery("127.0.0.1"))
+        made.append(FakeDiscovery(fake_multicast) if request.param == "fake" else ZeroconfDiscovery("127.0.0.1"))
         return made[-1]
 
     yield one
@@ -108,12 +108,12 @@ async def test_nothing_is_discovered_before_start(make: Make) -> None:
 
 
 async def test_muted_fake_neither_sends_nor_receives() -> None:
-    air = FakeMulticast()
+    fake_multicast = FakeMulticast()
     own, other = node(), node(8001)
-    first, second = FakeDiscovery(air), FakeDiscovery(air)
+    first, second = FakeDiscovery(fake_multicast), FakeDiscovery(fake_multicast)
     await first.start(own)
     await second.start(other)
-    air.mute(own.node_id)
+    fake_multicast.mute(own.node_id)
     assert first.nodes() == [] and second.nodes() == []
-    air.unmute(own.node_id)
+    fake_multicast.unmute(own.node_id)
     assert first.nodes() == [other] and second.nodes() == [own]

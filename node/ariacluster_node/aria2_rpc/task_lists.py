@@ -3,7 +3,7 @@
 from sortedcontainers import SortedList
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
 from ariacluster_node.state.replica import Replica
@@ -33,7 +33,7 @@ def is_stopped(task: Task) -> bool:
 
 
 class TaskLists:
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._waiting = SortIndex(replica, clock, lambda task: (task.queue_position, task.seq), is_waiting)

@@ -5,7 +5,7 @@ import msgspec
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member
 from ariacluster.protocol.requests import NodePatch
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain, Unregister
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -14,7 +14,7 @@ from ariacluster_node.system.clock import Clock
 class NodeActions:
     """Finds nodes, and changes or removes them."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._clock = clock

@@ -44,7 +44,7 @@ class LatestReport(NamedTuple):
     at: float
 
 
-class NodeStatusTable:
+class NodeStatuses:
     """Reports of all nodes: received from them on the leader, forwarded by the leader on the others."""
 
     def __init__(self, replica: Replica, clock: ClusterClock) -> None:
@@ -141,7 +141,7 @@ class LostNodeMonitor:
     has its own."""
 
     def __init__(
-        self, replica: Replica, node_status: NodeStatusTable, clock: Clock, *, node_timeout: float, forget_after: float
+        self, replica: Replica, node_status: NodeStatuses, clock: Clock, *, node_timeout: float, forget_after: float
     ) -> None:
         self._replica = replica
         self._node_status = node_status

@@ -21,7 +21,7 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.api_resources import node_resource
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -74,7 +74,7 @@ class ClusterStatus:
     def __init__(
         self,
         replica: Replica,
-        node_status: NodeStatusTable,
+        node_status: NodeStatuses,
         node_actions: NodeActions,
         local_node: LocalNode,
         cluster_merge: ClusterMerge,

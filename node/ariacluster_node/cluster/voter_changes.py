@@ -34,7 +34,7 @@ RELEASE_TIMEOUT_S = 1.5
 """Seconds that a stopping node waits until the other one has taken over its vote."""
 
 
-class VoterManager:
+class VoterChanges:
     """Chooses the voters. Runs on every node, but acts only on the leader."""
 
     def __init__(self, replica: Replica, clock: Clock) -> None:

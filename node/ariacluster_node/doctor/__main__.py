@@ -78,7 +78,7 @@ def check(
     """
     flags = context.params | {"join": join or None}
     del flags["config_file"], flags["output"]
-    logs.configure("error", "text")  # warnings of the adapters are reported as findings
+    logs.configure("error", "text")  # warnings of the node's code are reported as findings
     try:
         code = asyncio.run(_run(Doctor(flags, config_file), Output(output)))
     except KeyboardInterrupt:

@@ -17,7 +17,7 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.events import PERIOD, Bye, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import NamedId, NodeResource, TaskResource
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.events.history_query import HistoryService, history_entry
 from ariacluster_node.state.history import Entry
@@ -177,7 +177,7 @@ class EventHub:
     def __init__(
         self,
         replica: Replica,
-        node_status: NodeStatusTable,
+        node_status: NodeStatuses,
         local_node: LocalNode,
         cluster_status: ClusterStatus,
         task_actions: TaskActions,

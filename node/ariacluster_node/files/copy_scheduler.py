@@ -10,7 +10,7 @@ from secrets import token_hex
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
@@ -43,7 +43,7 @@ AUDIT_INTERVAL_S = 10.0
 class CopyScheduler:
     """Adds and removes the tasks that copy files. Runs on every node, but acts only on the leader."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, peers: PeerClient) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, peers: PeerClient) -> None:
         self._peers = peers
         self._replica = replica
         self._node_status = node_status

@@ -1,4 +1,4 @@
-"""The `Consensus` port on the event loop. Raft itself runs in its own thread; see `thread`."""
+"""The `Consensus` interface on the event loop. Raft itself runs in its own thread; see `thread`."""
 
 import asyncio
 import contextlib

@@ -5,7 +5,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import TaskState
 from ariacluster.messages import to_text
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state import deadline_correction
 from ariacluster_node.state.commands import Assign, Command, Move, Refusal, Release
@@ -31,7 +31,7 @@ MIN_PAUSE_S = 0.005
 class TaskScheduler:
     """Assigns tasks. Runs on every node, but acts only on the leader. `node_timeout` (s) applies unless the cluster has one."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock, *, node_timeout: float) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock, *, node_timeout: float) -> None:
         self._replica = replica
         self._node_status = node_status
         self._clock = clock

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.speed_limit import current_limit
 from ariacluster.time_zones import week_minute
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
@@ -58,7 +58,7 @@ def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
 class SpeedShares:
     """The leader divides the limit by what each node can use. The others get their share with its overviews."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._clock = clock

@@ -4,6 +4,6 @@ Entry point: `config.py` has the node's settings; `lifecycle.py` runs the backgr
 
 Invariants:
 - Logs never contain secrets (`credential_detection.py` decides what they are).
-- Child processes get no home folder and only a few variables (`child_environment.py`).
+- aria2c, the web app and the sender of notifications run without a home folder (`child_environment.py`).
 - If the event loop hangs for a minute, the node exits with a traceback, unless it only waits for somebody to read its output.
 """

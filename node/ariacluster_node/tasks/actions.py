@@ -13,7 +13,7 @@ from ariacluster.protocol.requests import RelinkRequest, TaskPatch
 from ariacluster.protocol.resources import LocationResource, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
@@ -46,7 +46,7 @@ class TaskActions:
     def __init__(
         self,
         replica: Replica,
-        node_status: NodeStatusTable,
+        node_status: NodeStatuses,
         submissions: Submissions,
         clock: Clock,
     ) -> None:

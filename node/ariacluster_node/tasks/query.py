@@ -26,7 +26,7 @@ from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.file_locations import locations_of
 from ariacluster_node.state.replica import Replica
@@ -527,7 +527,7 @@ class SearchIndex(LazyIndex):
 class TaskIndex:
     """Sort and search indexes of this node's copy of the state."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatusTable, clock: Clock) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
         self._orders = {name: SortIndex(replica, clock, key) for name, key in SORT_KEYS.items()}

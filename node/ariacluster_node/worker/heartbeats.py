@@ -14,7 +14,7 @@ from ariacluster.domain.member import Member
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.cluster.node_liveness import NodeStatusTable
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
 from ariacluster_node.scheduler.speed_share import SpeedShares
@@ -84,7 +84,7 @@ class LeaderStream:
     def __init__(
         self,
         term: int,
-        node_status: NodeStatusTable,
+        node_status: NodeStatuses,
         speed_shares: SpeedShares,
         clock: ClusterClock,
         require_lead: Callable[[], int],
@@ -143,7 +143,7 @@ class Heartbeats:
     def __init__(
         self,
         replica: Replica,
-        node_status: NodeStatusTable,
+        node_status: NodeStatuses,
         local_node: LocalNode,
         worker: Worker,
         downloader: Downloader,

@@ -1,4 +1,4 @@
-"""A node with our adapter and the real task state. Other commands are only counted."""
+"""A node with our Raft and the real task state. Other commands are only counted."""
 
 import asyncio
 import contextlib

@@ -180,7 +180,7 @@ def main() -> None:
     """Serve until the driver exits."""
     end, node = NodeEnd(), Node()
     if any(name.startswith("ariacluster_node") for name in sys.modules):
-        raise ImportError("the adapter replaces parts of the library: this would not be stock")
+        raise ImportError("our Raft replaces parts of the library: this would not be stock")
 
     def answer(question: Question) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The `Consensus` port without a network: nodes of one process that share one log, with links that can be cut."""
+"""The `Consensus` interface without a network: nodes of one process that share one log, with links that can be cut."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -127,7 +127,7 @@ class FakeCluster:
 
 
 class FakeConsensus:
-    """One node of a `FakeCluster`, with the relevant arguments of the real adapter.
+    """One node of a `FakeCluster`, with the relevant arguments of the real one.
 
     `listens` is its own address; `addresses` are those that it knows of the others.
     """

@@ -28,8 +28,8 @@ class FakeMulticast:
 class FakeDiscovery:
     """Implement `Discovery`. The test sets `duplicate_ids`; `asked` counts the queries."""
 
-    def __init__(self, air: FakeMulticast) -> None:
-        self.air = air
+    def __init__(self, fake_multicast: FakeMulticast) -> None:
+        self.fake_multicast = fake_multicast
         self.duplicate_ids: tuple[str, ...] = ()
         self.asked = 0
         self._mine: NodeInfo | None = None
@@ -39,17 +39,17 @@ class FakeDiscovery:
 
     async def update(self, own: NodeInfo) -> None:
         self._mine = own
-        self.air.entries[own.node_id] = own
+        self.fake_multicast.entries[own.node_id] = own
 
     def nodes(self) -> list[NodeInfo]:
-        return self.air.visible_to(self._mine.node_id) if self._mine else []
+        return self.fake_multicast.visible_to(self._mine.node_id) if self._mine else []
 
     def query(self) -> None:
         self.asked += 1
 
     async def stop(self) -> None:
         if self._mine:
-            self.air.entries.pop(self._mine.node_id, None)
+            self.fake_multicast.entries.pop(self._mine.node_id, None)
             self._mine = None
 
 

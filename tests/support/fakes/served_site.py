@@ -128,10 +128,11 @@ class ServedSite(FakeSite):
     async def start(self, name: str) -> None:
         """Start the node's background services and its API."""
         node = self.nodes[name]
-        services = (node.worker, node.heartbeats, node.copy_scheduler, node.documents, node.usage, node.event_hub)
-        self._loops[name] = [self._group.create_task(service.run()) for service in services]
-        if self._scheduling:
-            self._loops[name].append(self._group.create_task(node.task_scheduler.run()))
+        # These would undo the members and voters that a test has arranged.
+        left_out = [node.local_node.run, node.voter_changes.run, node.lost_node_monitor.run]
+        left_out += [] if self._scheduling else [node.task_scheduler.run]
+        services = [*node.node_services(), *node.cluster_services()]
+        self._loops[name] = [self._group.create_task(run()) for run in services if run not in left_out]
         self.peers.unreachable.discard(node.api_address)
         await self.apis[name].start()
 

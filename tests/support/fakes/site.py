@@ -85,7 +85,7 @@ class SiteNode(Wiring):
         """The machine's own address."""
         self.machine_clock = site.clock if machine_clock is None else machine_clock
         self.clock = ClusterClock(self.machine_clock)
-        self.discovery = FakeDiscovery(site.air) if site.multicast else None
+        self.discovery = FakeDiscovery(site.fake_multicast) if site.multicast else None
         self.downloader = FakeDownloader(slots=me.slots)
         self.storage = FakeDownloadStorage()
         self.machine = FakeMachine()
@@ -148,7 +148,7 @@ class SiteNode(Wiring):
     def task(self, task_id: str) -> Task:
         return self.replica.state.tasks[task_id]
 
-    def row(self, task_id: str) -> Callable[[], str]:
+    def status_of(self, task_id: str) -> Callable[[], str]:
         """Return a function that gives the task's current state, or `gone`."""
         return lambda: self.task(task_id).state.value if task_id in self.replica.state.tasks else "gone"
 
@@ -166,7 +166,7 @@ class FakeSite:
         self.clock = FakeClock()
         self.consensus = FakeCluster()
         self.notification_sender = FakeNotificationSender()
-        self.air = FakeMulticast()
+        self.fake_multicast = FakeMulticast()
         self.peers = FakePeerClient()
         self.nodes: dict[str, SiteNode] = {}
 

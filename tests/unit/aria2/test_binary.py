@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ariacluster.domain.errors import StartFailed
-from ariacluster_node.aria2 import binary as room
+from ariacluster_node.aria2 import binary
 from ariacluster_node.aria2.binary import VARIABLE, locate
 
 
@@ -19,8 +19,8 @@ def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[Path, str]
     async def ask(path: Path) -> str:
         return answers[path]
 
-    monkeypatch.setattr(room, "_read_version", ask)
-    monkeypatch.setattr(room, "_packaged", lambda: None)
+    monkeypatch.setattr(binary, "_read_version", ask)
+    monkeypatch.setattr(binary, "_packaged", lambda: None)
     return answers
 
 
@@ -39,7 +39,7 @@ async def test_current_system_aria2c_wins(
     install(tmp_path / "1", programs, "aria2 version 1.36.0\nCopyright")
     second = install(tmp_path / "2", programs, "aria2 version 1.37.0\n")
     packaged = install(tmp_path / "3", programs, "aria2 version 1.37.0\n")
-    monkeypatch.setattr(room, "_packaged", lambda: packaged)
+    monkeypatch.setattr(binary, "_packaged", lambda: packaged)
     found = await locate(environ={"PATH": f"{tmp_path}/none:{tmp_path}/1:{tmp_path}/2"})
     assert (found.path, found.version, found.flags, found.lacks) == (second, "1.37.0", (), "")
 
@@ -50,7 +50,7 @@ async def test_packaged_aria2c_wins_over_old_or_other_one(
 ) -> None:
     install(tmp_path / "1", programs, system)
     packaged = install(tmp_path / "2", programs, "aria2 version 1.37.0")
-    monkeypatch.setattr(room, "_packaged", lambda: packaged)
+    monkeypatch.setattr(binary, "_packaged", lambda: packaged)
     assert (await locate(environ={"PATH": f"{tmp_path}/1"})).path == packaged
 
 
@@ -69,7 +69,7 @@ async def test_packaged_aria2c_with_outdated_openssl_says_so(
 ) -> None:
     text = f"aria2 version 1.37.0\nLibraries: zlib/1.3.0 OpenSSL/{openssl} c-ares/1.22.1"
     packaged = install(tmp_path / "1", programs, text)
-    monkeypatch.setattr(room, "_packaged", lambda: packaged)
+    monkeypatch.setattr(binary, "_packaged", lambda: packaged)
     assert bool((await locate(environ={"PATH": ""})).lacks) is outdated
     assert not (await locate(environ={"PATH": f"{tmp_path}/1"})).lacks, "a distribution fixes its OpenSSL"
 
@@ -109,7 +109,7 @@ async def test_package_provides_aria2c_and_certificates(
     tmp_path: Path, programs: dict[Path, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = install(tmp_path / "1", programs, "Aria2 Next version 2.5.6\n")
-    monkeypatch.setattr(room, "_packaged", lambda: own)
+    monkeypatch.setattr(binary, "_packaged", lambda: own)
     found = await locate(environ={"PATH": ""})
     assert (found.path, found.flags) == (own, (f"--ca-certificate={certifi.where()}",))
 

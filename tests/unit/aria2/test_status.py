@@ -1,4 +1,4 @@
-"""Conversion of aria2's download lists to the port's status. The samples come from aria2c 1.36."""
+"""Conversion of aria2's download lists to our status. The samples come from aria2c 1.36."""
 
 from typing import Any
 

@@ -246,12 +246,12 @@ async def test_dashboard_reconnects(site: ServedSite, api: ServedApi) -> None:
 async def test_status_watch_prints_changes_as_ndjson(site: ServedSite, api: ServedApi) -> None:
     process = await launch("status", "--watch", "-o", "ndjson", url=api.url)
     assert process.stdout is not None
-    first = await asyncio.wait_for(process.stdout.readline(), 20)
-    assert msgspec.json.decode(first)["total_tasks"] == 3
+    lines = [await asyncio.wait_for(process.stdout.readline(), 20)]
+    assert msgspec.json.decode(lines[0])["total_tasks"] == 3
     await site.update("alpha", name="aleph")
-    async with asyncio.timeout(20):
-        while msgspec.json.decode(await process.stdout.readline())["nodes"][0]["name"] != "aleph":
-            pass
+    while msgspec.json.decode(lines[-1])["nodes"][0]["name"] != "aleph":
+        lines.append(await asyncio.wait_for(process.stdout.readline(), 20))
+        assert lines[-1] != lines[-2]
     process.terminate()
     await asyncio.wait_for(process.communicate(), 20)
 

@@ -1,4 +1,4 @@
-"""Bootstrap with partial multicast and with cloned nodes. The normal cases are in `test_services_membership`."""
+"""Bootstrap with partial multicast and with cloned nodes. The normal cases are in `test_membership.py`."""
 
 import asyncio
 

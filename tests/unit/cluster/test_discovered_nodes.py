@@ -46,8 +46,8 @@ class Here:
     """A `DiscoveredNodes` with its dependencies."""
 
     def __init__(self, *, multicast: bool = True) -> None:
-        self.air, self.api_addresses, self.clock = FakeMulticast(), FakePeers(), FakeClock()
-        self.discovery = FakeDiscovery(self.air) if multicast else None
+        self.fake_multicast, self.api_addresses, self.clock = FakeMulticast(), FakePeers(), FakeClock()
+        self.discovery = FakeDiscovery(self.fake_multicast) if multicast else None
         self.mine = ME
         self.lan = DiscoveredNodes(self.discovery, self.api_addresses, self.clock, lambda: self.mine)
 
@@ -64,7 +64,7 @@ async def here() -> Here:
 
 
 async def test_announced_and_reported_nodes_are_known_by_id(here: Here) -> None:
-    here.air.entries |= {"z": discovered("z"), "b": discovered("b")}
+    here.fake_multicast.entries |= {"z": discovered("z"), "b": discovered("b")}
     here.lan.add(discovered("m"))
     here.lan.add(ME)
     assert here.names() == ["b", "m", "z"], "and never this node itself"
@@ -88,10 +88,10 @@ async def test_reported_nodes_expire(here: Here) -> None:
 
 
 async def test_own_report_of_node_counts(here: Here) -> None:
-    here.air.entries["m"] = discovered("m", cluster_id="d", members=3)
+    here.fake_multicast.entries["m"] = discovered("m", cluster_id="d", members=3)
     here.lan.add(discovered("m", cluster_id="old", address="elsewhere"))
     assert here.lan.nodes() == [discovered("m", cluster_id="d", members=3)]
-    here.air.mute("m")
+    here.fake_multicast.mute("m")
     assert [other.cluster_id for other in here.lan.nodes()] == ["old"]
 
 
@@ -101,15 +101,15 @@ async def test_latest_own_report_counts(here: Here) -> None:
     def cluster() -> str:
         return here.lan.nodes()[0].cluster_id
 
-    here.air.entries["m"] = discovered("m", cluster_id="old")
+    here.fake_multicast.entries["m"] = discovered("m", cluster_id="old")
     assert cluster() == "old"
     here.clock.advance(1)
     here.api_addresses.known["m:8000"] = [discovered("m", cluster_id="new"), discovered("x", cluster_id="hearsay")]
-    here.air.entries["x"] = discovered("x", cluster_id="its own word")
+    here.fake_multicast.entries["x"] = discovered("x", cluster_id="its own word")
     await here.lan.exchange_nodes(["m:8000"])
     assert [other.cluster_id for other in here.lan.nodes()] == ["new", "its own word"]
     here.clock.advance(1)
-    here.air.entries["m"] = discovered("m", cluster_id="newer")
+    here.fake_multicast.entries["m"] = discovered("m", cluster_id="newer")
     assert cluster() == "newer"
     here.clock.advance(1)
     here.lan.add(discovered("m", cluster_id="newest"), itself=True)
@@ -119,7 +119,7 @@ async def test_latest_own_report_counts(here: Here) -> None:
 
 
 async def test_copy_does_not_replace_announced_node(here: Here) -> None:
-    here.air.entries["m"] = discovered("m")
+    here.fake_multicast.entries["m"] = discovered("m")
     here.clock.advance(1)
     here.lan.add(discovered("m", address="copy"), itself=True)
     assert [other.address for other in here.lan.nodes()] == ["m"]

@@ -384,9 +384,9 @@ async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.
     async with background_tasks(node.local_node.run()):
         await until(lambda: learned == [(other.me.id, "n:8001")])
         moved = msgspec.structs.replace(other.local_node.announcement(), address="10.0.0.9", raft_port=9001)
-        lan.air.entries[other.me.id] = moved
+        lan.fake_multicast.entries[other.me.id] = moved
         await until(lambda: learned[1:] == [(other.me.id, "10.0.0.9:9001")])
-        lan.air.entries[other.me.id] = msgspec.structs.replace(moved, address="fd00::9")
+        lan.fake_multicast.entries[other.me.id] = msgspec.structs.replace(moved, address="fd00::9")
         await until(lambda: learned[2:] == [(other.me.id, "[fd00::9]:9001")])
         await lan.commit(Register(msgspec.structs.replace(other.me, raft_address="10.0.0.10:8001")))
         await until(lambda: learned[3:] == [(other.me.id, "10.0.0.10:8001")])
@@ -403,7 +403,7 @@ async def test_changed_address_is_announced_and_registered(lan: FakeSite) -> Non
         assert node.local_node.announcement().address == "m"
         node.address = "10.0.0.7"
         await until(lambda: other.replica.state.members[node.me.id].raft_address == "10.0.0.7:8001")
-        await until(lambda: lan.air.entries[node.me.id].address == "10.0.0.7")
+        await until(lambda: lan.fake_multicast.entries[node.me.id].address == "10.0.0.7")
         await until(lambda: (node.local_node.membership or WELCOME).peers.get(node.me.id) == "10.0.0.7:8001")
     assert other.replica.state.members[node.me.id].api_address == "10.0.0.7:8000"
 

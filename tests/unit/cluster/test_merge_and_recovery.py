@@ -274,10 +274,10 @@ async def test_delay_ends_when_other_cluster_disappears(world: World, monkeypatc
     wait_for_merge = leaving(alone)
     await world.looks(alone, monkeypatch)
     world.clock.advance(60)  # second-hand reports expire, so muting is enough
-    world.site.air.mute(grown.me.id)
+    world.site.fake_multicast.mute(grown.me.id)
     await world.looks(alone, monkeypatch)
     assert alone.cluster_merge._others_seen_at is None
-    world.site.air.unmute(grown.me.id)
+    world.site.fake_multicast.unmute(grown.me.id)
     await world.looks(alone, monkeypatch)
     assert not wait_for_merge.done(), "it counts from the beginning"
     await ended(wait_for_merge)
@@ -297,7 +297,7 @@ async def test_lone_node_with_tasks_stays_and_the_other_joins(world: World, monk
     assert calls(world, "request_join") == []
 
     empty = await world.node("b", THIRD, single_node=True, created_at=1)
-    world.site.air.mute("g" * 8)
+    world.site.fake_multicast.mute("g" * 8)
     goes = leaving(empty)
     await until(lambda: ("exchange_nodes", alone.api_address) in world.site.peers.calls)
     world.clock.advance(MERGE_DELAY_S)
@@ -421,7 +421,7 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
     """It finds the cluster only at the other member's last address."""
     heir = await world.node("b", GROWN, was=ALONE, left=ALONE)
     left = await world.node("a", ALONE)
-    world.site.air.mute(left.me.id)
+    world.site.fake_multicast.mute(left.me.id)
     await left.local_node._update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
@@ -473,7 +473,7 @@ async def test_leader_contacts_missing_voters(world: World, monkeypatch: pytest.
     await world.node("b", ALONE)
     heir = await world.node("c", GROWN, was=ALONE, left=ALONE)
     world.clusters[ALONE]._settle()
-    world.site.air.mute(leader.me.id)
+    world.site.fake_multicast.mute(leader.me.id)
     assert leader.replica.is_active_leader
     await leader.local_node._update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
     wait_for_merge = leaving(leader)

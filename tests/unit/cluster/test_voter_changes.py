@@ -6,7 +6,7 @@ import pytest
 
 from ariacluster.domain.errors import UnknownOutcome
 from ariacluster_node.cluster import voter_changes
-from ariacluster_node.cluster.voter_changes import VoterManager
+from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
 from ariacluster_node.state.commands import Register, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
@@ -16,16 +16,16 @@ from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_changes, "VOTER_INTERVAL_S", 0.005)
-    look = VoterManager._assess
+    look = VoterChanges._assess
 
-    def counted(self: VoterManager) -> list[PeerStatus]:
+    def counted(self: VoterChanges) -> list[PeerStatus]:
         LOOKS.append(self)
         return look(self)
 
-    monkeypatch.setattr(VoterManager, "_assess", counted)
+    monkeypatch.setattr(VoterChanges, "_assess", counted)
 
 
-LOOKS: list[VoterManager] = []
+LOOKS: list[VoterChanges] = []
 """The manager of each check, in order."""
 
 
@@ -34,7 +34,7 @@ async def site() -> AsyncIterator[FakeSite]:
     """A single voter `m` with its running loop."""
     site = FakeSite()
     [leader] = await site.up("m")
-    async with background_tasks(leader.voter_manager.run()):
+    async with background_tasks(leader.voter_changes.run()):
         yield site
 
 
@@ -145,7 +145,7 @@ async def test_removed_member_loses_vote(site: FakeSite) -> None:
 
 async def test_removed_leader_hands_over_first(site: FakeSite) -> None:
     await three_vote(site)
-    async with background_tasks(*(site.nodes[name].voter_manager.run() for name in "ab")):
+    async with background_tasks(*(site.nodes[name].voter_changes.run() for name in "ab")):
         await site.commit(Unregister(site.nodes["m"].me.id))
         await until(lambda: voting(site) == "ab")
     assert site.leader().me.name in "ab"
@@ -213,14 +213,14 @@ async def pair(names: str = "mn") -> AsyncIterator[FakeSite]:
     """Voters with running loops, except the last one, which is about to stop (`main` ends its loops first)."""
     site = FakeSite()
     nodes = await site.up(names)
-    async with background_tasks(*(node.voter_manager.run() for node in nodes[:-1])):
+    async with background_tasks(*(node.voter_changes.run() for node in nodes[:-1])):
         yield site
 
 
 async def test_stopping_node_of_two_releases_vote() -> None:
     async with pair() as site:
         goes = site.nodes["n"]
-        await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
         assert voting(site) == "m"
         assert site.nodes["m"].replica.state.members[goes.me.id].vote_released
         assert site.leader().me.name == "m"
@@ -229,7 +229,7 @@ async def test_stopping_node_of_two_releases_vote() -> None:
 async def test_stopping_learner_is_not_promoted(site: FakeSite) -> None:
     goes = await learner(site, "a")
     await seen()
-    await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
+    await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
     site.clock.advance(STABLE_S * 2)
     await seen()
     assert voting(site) == "m"
@@ -244,7 +244,7 @@ async def test_learner_promoted_while_it_stops_releases_vote(site: FakeSite, mon
         await propose(payload, timeout=timeout)
 
     monkeypatch.setattr(goes.consensus, "propose", propose_after_promotion)
-    await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
+    await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
     assert voting(site) == "m"
 
 
@@ -253,7 +253,7 @@ async def test_stopping_leader_hands_over_first() -> None:
         goes = site.nodes["n"]
         site.consensus.lead(goes.me.id)
         await until(lambda: goes.replica.is_active_leader)
-        await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
         assert voting(site) == "m"
         assert site.leader().me.name == "m"
         await goes.consensus.stop()
@@ -263,7 +263,7 @@ async def test_stopping_leader_hands_over_first() -> None:
 async def test_returning_node_votes_again() -> None:
     async with pair() as site:
         back = site.nodes["n"]
-        await back.voter_manager.release_vote()
+        await back.voter_changes.release_vote()
         await seen()
         site.clock.advance(STABLE_S * 2)
         await seen()
@@ -285,7 +285,7 @@ async def test_other_stopping_nodes_keep_vote(requested_by: str) -> None:
         if requested_by == "no cluster":
             goes.replica.detach()
         before, entries = voting(site), site.consensus.last
-        await asyncio.wait_for(goes.voter_manager.release_vote(), 0.5)  # it does not even try
+        await asyncio.wait_for(goes.voter_changes.release_vote(), 0.5)  # it does not even try
         assert (voting(site), site.consensus.last) == (before, entries)
 
 
@@ -299,7 +299,7 @@ async def test_release_has_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
         monkeypatch.setattr(stays.consensus, "remove_voter", never)
         began = asyncio.get_running_loop().time()
-        await asyncio.wait_for(goes.voter_manager.release_vote(), 5)
+        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
         assert 0.05 <= asyncio.get_running_loop().time() - began < 1
         assert voting(site) == "mn", "it stops with its vote"
 
@@ -307,5 +307,5 @@ async def test_release_has_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_failed_release_raises_nothing() -> None:
     async with pair() as site:
         site.consensus.full = True
-        await asyncio.wait_for(site.nodes["n"].voter_manager.release_vote(), 5)
+        await asyncio.wait_for(site.nodes["n"].voter_changes.release_vote(), 5)
         assert voting(site) == "mn"

@@ -1,4 +1,4 @@
-"""The parts of pysyncobj that the adapter replaces on import."""
+"""The parts of pysyncobj that our Raft replaces on import."""
 
 import importlib
 import io

@@ -63,7 +63,7 @@ async def test_only_leader_assigns_and_never_twice(site: FakeSite) -> None:
     made = {name: proposals(node) for name, node in site.nodes.items()}
     site.report_from("a", "b", "c")
     await site.nodes["b"].replica.change(Submit(A, SPEC))
-    await until(lambda: site.nodes["b"].row(A)() == "queued")
+    await until(lambda: site.nodes["b"].status_of(A)() == "queued")
     for node in site.nodes.values():
         await ticks(node)
     assert [type(command) for command in made["a"]] == [Assign]
@@ -86,16 +86,16 @@ async def unpolled(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeSite]:
 
 async def test_submission_wakes_scheduler(unpolled: FakeSite) -> None:
     await unpolled.commit(Submit(A, SPEC))
-    await until(lambda: unpolled.nodes["a"].row(A)() == "queued")
+    await until(lambda: unpolled.nodes["a"].status_of(A)() == "queued")
 
 
 async def test_delayed_task_is_assigned_on_time(unpolled: FakeSite) -> None:
     node, clock = unpolled.nodes["a"], unpolled.clock
     await unpolled.commit(Submit(A, msgspec.structs.replace(SPEC, not_before=clock.now() + 50)))
     await ticks(node, 2)
-    assert node.row(A)() == "pending", "its time has not come, whatever the event loop says"
+    assert node.status_of(A)() == "pending", "its time has not come, whatever the event loop says"
     clock.advance(0.05)
-    await until(lambda: node.row(A)() == "queued")
+    await until(lambda: node.status_of(A)() == "queued")
 
 
 async def test_tasks_are_spread_and_wait_for_free_slots(site: FakeSite) -> None:
@@ -114,7 +114,7 @@ async def test_tasks_of_silent_node_are_released_after_timeout(site: FakeSite) -
     await ticks(leader)
     site.report_from("b")
     await site.commit(Submit(A, SPEC))
-    await until(lambda: leader.row(A)() == "queued")
+    await until(lambda: leader.status_of(A)() == "queued")
     assert leader.task(A).node == site.nodes["b"].me.id
     site.clock.advance(19)
     site.report_from("a")
@@ -134,7 +134,7 @@ async def test_new_leader_waits_full_timeout(site: FakeSite) -> None:
     await ticks(new)
     site.report_from("c")
     await site.commit(Submit(A, SPEC))
-    await until(lambda: new.row(A)() == "queued")
+    await until(lambda: new.status_of(A)() == "queued")
     # Later reports reach only the old leader.
     for _ in range(30):
         site.clock.advance(1)
@@ -145,9 +145,9 @@ async def test_new_leader_waits_full_timeout(site: FakeSite) -> None:
     site.clock.advance(19)
     await ticks(new)
     assert new.task(A).attempt == 1
-    assert new.row(A)() == "queued"
+    assert new.status_of(A)() == "queued"
     site.clock.advance(2)
-    await until(lambda: new.row(A)() == "pending")
+    await until(lambda: new.status_of(A)() == "pending")
     assert new.task(A).failures[0].message == message("released.silent", node="c", seconds=21)
 
 
@@ -158,7 +158,7 @@ async def test_isolated_leader_decides_nothing(site: FakeSite) -> None:
     site.consensus.cut(old.me.id)
     made = proposals(old)
     await site.commit(Submit(A, SPEC))
-    await until(lambda: site.nodes["b"].row(A)() == "queued")
+    await until(lambda: site.nodes["b"].status_of(A)() == "queued")
     await ticks(old)
     assert made == []
 
@@ -174,18 +174,18 @@ async def test_leader_without_lease_decides_nothing(site: FakeSite) -> None:
     await ticks(leader)
     assert made == [Submit(A, SPEC)], "the test's own proposal"
     site.consensus.leaseless.clear()
-    await until(lambda: leader.row(A)() == "queued")
+    await until(lambda: leader.status_of(A)() == "queued")
 
 
 async def test_scheduling_continues_after_failed_proposal(site: FakeSite) -> None:
     leader = site.nodes["a"]
     site.report_from("a")
     await site.commit(Submit(A, SPEC))
-    await until(lambda: leader.row(A)() == "queued")
+    await until(lambda: leader.status_of(A)() == "queued")
     made = proposals(leader)
     await leader.replica.change(Pause(A))
     await leader.replica.change(Submit(B, SPEC))
-    await until(lambda: leader.row(B)() == "queued")
+    await until(lambda: leader.status_of(B)() == "queued")
     site.consensus.full = True
     site.clock.advance(30)
     site.report_from("b")
@@ -214,16 +214,16 @@ async def test_superseded_assignment_is_not_an_error(site: FakeSite) -> None:
     await propose([Submit(A, SPEC)])
     await until(lambda: overtaken)
     await ticks(leader)
-    assert leader.row(A)() == "paused"
+    assert leader.status_of(A)() == "paused"
     await propose([Submit(B, SPEC)])
-    await until(lambda: leader.row(B)() == "queued")
+    await until(lambda: leader.status_of(B)() == "queued")
 
 
 async def test_move_is_logged_once(site: FakeSite) -> None:
     leader = site.nodes["a"]
     site.report_from("b")
     await site.commit(Submit(A, SPEC))
-    await until(lambda: leader.row(A)() == "queued")
+    await until(lambda: leader.status_of(A)() == "queued")
     await site.commit(Start(A, 1))
     with capture_logs() as lines:
         site.report_from("a")
@@ -241,10 +241,10 @@ async def test_release_is_logged_once(site: FakeSite) -> None:
     await ticks(leader)
     site.report_from("b")
     await site.commit(Submit(A, SPEC))
-    await until(lambda: leader.row(A)() == "queued")
+    await until(lambda: leader.status_of(A)() == "queued")
     with capture_logs() as lines:
         site.clock.advance(21)
-        await until(lambda: leader.row(A)() == "pending")
+        await until(lambda: leader.status_of(A)() == "pending")
         await ticks(leader)
     [line] = [line for line in lines if line["event"] == "released"]
     assert (line["task"], line["attempt"], line["source"]) == (A, 1, "b")

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.state import origin_servers as room
+from ariacluster_node.state import origin_servers
 from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS, origins_of, wanted_connections
 
 NEVER = re.compile(r"(?!)")
@@ -43,12 +43,12 @@ def test_origins_of(urls: tuple[str, ...], origins: tuple[str, ...]) -> None:
 )
 def test_fast_path_gives_the_same_origins(url: str) -> None:
     try:
-        with patch.object(room, "_PLAIN", NEVER):
-            text = room._origin_of(url)
+        with patch.object(origin_servers, "_PLAIN", NEVER):
+            text = origin_servers._origin_of(url)
     except ValueError:
-        assert not room._PLAIN.match(url)
+        assert not origin_servers._PLAIN.match(url)
     else:
-        assert room._origin_of(url) == text
+        assert origin_servers._origin_of(url) == text
 
 
 @pytest.mark.parametrize(

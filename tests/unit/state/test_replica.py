@@ -77,7 +77,7 @@ async def test_unknown_outcome_is_retried_with_same_id(site: FakeSite) -> None:
     node.replica.watch(seen.append)
     # The entry is applied here anyway, so its outcome becomes known. A repeated register would show as two changes.
     await node.replica.change(Submit(A, SPEC))
-    assert node.row(A)() == "pending"
+    assert node.status_of(A)() == "pending"
     assert len(site.consensus._log) > before
     assert sum(len(applied.changes) for applied in seen if applied) == 1
 
@@ -127,7 +127,7 @@ async def test_propose_succeeds_when_leader_returns(site: FakeSite) -> None:
     assert not proposing.done()
     site.consensus.lead(other.me.id)
     await asyncio.wait_for(proposing, 5)
-    assert node.row(A)() == "pending"
+    assert node.status_of(A)() == "pending"
 
 
 async def test_refused_retry_keeps_outcome_unknown(site: FakeSite) -> None:
@@ -270,7 +270,7 @@ async def test_unreadable_entry_is_skipped(site: FakeSite) -> None:
     await node.consensus.propose(b"\xc1 no proposal", timeout=1)
     await node.replica.change(Submit(A, SPEC))
     await site.settled()
-    assert node.row(A)() == other.row(A)() == "pending"
+    assert node.status_of(A)() == other.status_of(A)() == "pending"
     node.replica.apply(99, b"")  # raises nothing
 
 
@@ -321,7 +321,7 @@ async def test_proposal_inside_snapshot_is_answered(site: FakeSite) -> None:
     [refused] = await asyncio.wait_for(node.replica.propose([Cancel(B)]), 2)
     assert isinstance(refused, Refusal)
     await asyncio.wait_for(node.replica.change(Submit(A, SPEC)), 2)
-    assert node.row(A)() == "pending"
+    assert node.status_of(A)() == "pending"
 
 
 async def test_leader_is_active_only_when_ready(site: FakeSite) -> None:
@@ -462,7 +462,7 @@ async def test_majority_that_returns_in_time_is_used(site: FakeSite, monkeypatch
     assert not proposing.done()
     site.consensus.heal(others[0].me.id)
     await asyncio.wait_for(proposing, 5)
-    assert node.row(A)() == "pending"
+    assert node.status_of(A)() == "pending"
 
 
 async def test_unknown_outcome_is_kept_without_majority(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -527,7 +527,7 @@ async def test_unsupported_command_is_not_proposed(site: FakeSite, monkeypatch: 
     monkeypatch.setattr(replica_module, "COMMAND_VERSION", NEWER)
     monkeypatch.setattr(log_codec, "COMMAND_VERSION", NEWER)
     await node.replica.change(Cancel(A))
-    assert node.row(A)() == "canceled"
+    assert node.status_of(A)() == "canceled"
     assert node.replica.state.command_version == NEWER
 
 

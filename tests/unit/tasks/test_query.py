@@ -16,7 +16,7 @@ from ariacluster_node.state.commands import Assign, Cancel, Complete, Pause, Rem
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.system.status_report import Progress, StatusReport
-from ariacluster_node.tasks import query as room
+from ariacluster_node.tasks import query as query_module
 from ariacluster_node.tasks import query as task_index_module
 from ariacluster_node.tasks.query import TaskQuery
 from tests.support.fakes.site import FakeSite, SiteNode
@@ -140,18 +140,18 @@ async def test_cursor_belongs_to_query_and_expires(site: FakeSite, listing: Task
         await listing.page(isos, sort="name", cursor=page.cursor, offset=0, limit=2)
     with pytest.raises(InvalidInput):
         await listing.page(everything, sort="size", cursor=page.cursor, offset=0, limit=2)
-    site.clock.advance(room.SNAPSHOT_S - 1)
+    site.clock.advance(query_module.SNAPSHOT_S - 1)
     page = await listing.page(everything, sort="name", cursor=page.cursor, offset=0, limit=2)
-    site.clock.advance(room.SNAPSHOT_S + 1)
+    site.clock.advance(query_module.SNAPSHOT_S + 1)
     with pytest.raises(Conflict):
         await listing.page(everything, sort="name", cursor=page.cursor, offset=0, limit=2)
 
 
 async def test_number_of_snapshots_is_limited(listing: TaskQuery) -> None:
     wanted = listing.parse_filter(TaskFilter())
-    for _ in range(room.MAX_SNAPSHOTS + 5):
+    for _ in range(query_module.MAX_SNAPSHOTS + 5):
         await listing.page(wanted, sort="name", cursor=None, offset=0, limit=2)
-    assert len(listing._snapshots) == room.MAX_SNAPSHOTS
+    assert len(listing._snapshots) == query_module.MAX_SNAPSHOTS
 
 
 @pytest.mark.parametrize("sort", [*SORTS, *(f"-{sort}" for sort in SORTS)])

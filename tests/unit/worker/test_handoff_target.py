@@ -10,8 +10,7 @@ import pytest
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.state.commands import Assign, Cancel, Move, Release, Start, Submit, Unregister
 from ariacluster_node.storage.interface import Partial, PartialFile
-from ariacluster_node.worker import handoff as room
-from ariacluster_node.worker import health
+from ariacluster_node.worker import handoff, health
 from ariacluster_node.worker import worker as worker_module
 from tests.support.fakes.peer_client import FakePeerClient
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
@@ -24,7 +23,7 @@ CONTROL = b"control"
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
     monkeypatch.setattr(health, "CHECK_INTERVAL_S", 0.005)
-    monkeypatch.setattr(room, "RETRY_DELAY_S", 0.005)
+    monkeypatch.setattr(handoff, "RETRY_DELAY_S", 0.005)
 
 
 @pytest.fixture
@@ -40,7 +39,7 @@ def peers(site: FakeSite) -> FakePeerClient:
 async def begun(site: FakeSite, source: SiteNode, task_id: str = A, data: bytes = b"12345") -> None:
     """Run the task on `source` with some data downloaded."""
     await site.commit(Submit(task_id, SPEC), Assign(task_id, 1, source.me.id, ""))
-    await until(lambda: source.row(task_id)() == "downloading")
+    await until(lambda: source.status_of(task_id)() == "downloading")
     source.storage.put(task_id, "f", data)
     source.storage.put(task_id, "f.aria2", CONTROL)
     source.downloader.progress(task_id, len(data), 2 * len(data))
@@ -55,9 +54,9 @@ async def half_way(
     site: FakeSite, peers: FakePeerClient, source: SiteNode, target: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[None]:
     """Transfer part of the data and block the rest."""
-    monkeypatch.setattr(room, "FIRST_BLOCK", 2)
-    monkeypatch.setattr(room, "MIN_BLOCK", 2)
-    monkeypatch.setattr(room, "MAX_BLOCK", 2)
+    monkeypatch.setattr(handoff, "FIRST_BLOCK", 2)
+    monkeypatch.setattr(handoff, "MIN_BLOCK", 2)
+    monkeypatch.setattr(handoff, "MAX_BLOCK", 2)
     write = target.storage.write
 
     async def writing(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
@@ -78,7 +77,7 @@ async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: 
     async with working(source, target):
         await begun(site, source)
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
         assert target.task(A).data_node == target.me.id
         assert target.storage.staging[A] == {"f": b"12345", "f.aria2": CONTROL}
         assert A in target.downloader.jobs
@@ -91,18 +90,18 @@ async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: 
 async def test_large_files_arrive_in_concurrent_blocks(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "FIRST_BLOCK", 1000)
-    monkeypatch.setattr(room, "MIN_BLOCK", 1000)
-    monkeypatch.setattr(room, "MAX_BLOCK", 4000)
+    monkeypatch.setattr(handoff, "FIRST_BLOCK", 1000)
+    monkeypatch.setattr(handoff, "MIN_BLOCK", 1000)
+    monkeypatch.setattr(handoff, "MAX_BLOCK", 4000)
     source, target, _ = await site.up("abc")
     data = bytes(n % 251 for n in range(100_000))
     async with working(source, target):
         await begun(site, source, data=data)
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == data
     assert max(length for *_, length in peers.blocks) == 4000, "a fast connection gets larger blocks"
-    assert peers.max_concurrent_blocks == room.BLOCKS_IN_FLIGHT
+    assert peers.max_concurrent_blocks == handoff.BLOCKS_IN_FLIGHT
     assert sum(length for *_, length in peers.blocks) == len(data) + len(CONTROL)
 
 
@@ -116,20 +115,20 @@ async def test_source_that_still_writes_is_retried(site: FakeSite, peers: FakePe
         assert target.task(A).data_node == source.me.id
         assert peers.blocks == []
         async with working(source):
-            await until(lambda: target.row(A)() == "downloading")
+            await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == b"12345"
 
 
 async def test_source_that_never_releases_is_abandoned(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "RELEASE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(handoff, "RELEASE_TIMEOUT_S", 0.05)
     source, target, _ = await site.up("abc")
     async with working(target):
         async with working(source):
             await begun(site, source)
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A] == {}, "it restarts from zero"
 
 
@@ -139,7 +138,7 @@ async def test_source_without_data_is_abandoned_at_once(site: FakeSite, peers: F
         await begun(site, source)
         source.storage.staging[A].clear()
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A] == {}
     assert target.task(A).data_node == target.me.id
 
@@ -152,19 +151,19 @@ async def test_source_outside_cluster_is_abandoned_at_once(site: FakeSite, peers
     async with working(target):
         await site.commit(hand(A, target))
         await until(lambda: A in target.worker.progress())
-        assert target.row(A)() == "queued"
+        assert target.status_of(A)() == "queued"
         assert await leader.replica.propose([Unregister(source.me.id)]) == [None]
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A] == {}
 
 
 async def test_task_survives_lost_source(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "STALL_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(handoff, "STALL_TIMEOUT_S", 0.1)
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
         assert target.storage.staging[A] == {}
 
 
@@ -178,7 +177,7 @@ async def test_transfer_continues_when_source_returns(
         assert 0 < shown.completed < 100
         assert shown.speed > 0
         peers.unreachable.clear()
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == b"0123456789" * 10
     assert len(peers.blocks) == len(set(peers.blocks)), "nothing came twice"
 
@@ -196,7 +195,7 @@ async def test_damaged_blocks_are_requested_again(site: FakeSite, peers: FakePee
     async with working(source, target):
         await begun(site, source)
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert bad < 0
     assert target.storage.staging[A]["f"] == b"12345"
 
@@ -209,7 +208,7 @@ async def test_ended_attempt_stops_transfer(
         await site.commit(hand(A, third, 3))
         await until(lambda: A not in target.storage.staging and A not in target.worker.progress())
         peers.unreachable.clear()
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.task(A).node == third.me.id
     assert third.storage.staging[A]["f"] == b"0123456789" * 10
     assert target.downloader.added == []
@@ -231,7 +230,7 @@ async def test_new_attempt_without_data_starts_over(
     source, target, _ = await site.up("abc")
     async with half_way(site, peers, source, target, monkeypatch):
         await site.commit(Release(A, 2, "lost"), Assign(A, 3, target.me.id, ""))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
         assert target.storage.staging[A] == {}
         assert target.task(A).attempt == 3
 
@@ -245,7 +244,7 @@ async def test_restarted_worker_restarts_transfer(
     peers.unreachable.clear()
     target.renewed_worker()
     async with working(source, target):
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == b"0123456789" * 10
 
 
@@ -260,7 +259,7 @@ async def test_disk_error_abandons_transfer(site: FakeSite, peers: FakePeerClien
         await begun(site, source)
         target.storage.write = refuse  # type: ignore[method-assign]
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     target.storage.write = write  # type: ignore[method-assign]
     assert target.storage.staging[A] == {}
 
@@ -283,15 +282,15 @@ async def test_transfer_ends_after_partial_is_deleted(site: FakeSite, peers: Fak
         assert not target.worker.progress()[A].completed
         assert target.task(A).data_node == source.me.id
         target.storage.refusal = ""
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
 
 
 async def test_slow_network_does_not_abandon_transfer(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, "STALL_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(handoff, "STALL_TIMEOUT_S", 1.0)
     for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK"):
-        monkeypatch.setattr(room, block, 10)
+        monkeypatch.setattr(handoff, block, 10)
     source, target, _ = await site.up("abc")
     read, one = peers.read_partial, asyncio.Lock()
 
@@ -304,7 +303,7 @@ async def test_slow_network_does_not_abandon_transfer(
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 20)
         await site.commit(hand(A, target))
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == b"0123456789" * 20
 
 
@@ -327,7 +326,7 @@ async def test_two_transfers_run_and_others_wait(
             await site.commit(Submit(C, SPEC), Assign(C, 1, source.me.id, ""), Start(C, 1))
         peers.unreachable.add(source.api_address)
         await site.commit(*(hand(task_id, target) for task_id in (A, B, C)))
-        await until(lambda: set(target.worker.progress()) == {A, B, C} and len(wanted) == room.MAX_TRANSFERS)
+        await until(lambda: set(target.worker.progress()) == {A, B, C} and len(wanted) == handoff.MAX_TRANSFERS)
         peers.unreachable.clear()
         async with working(source):
             await until(lambda: all(target.task(t).data_node == target.me.id for t in (A, B, C)))
@@ -353,5 +352,5 @@ async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, 
             await site.commit(Unregister(source.me.id))
         else:
             listed.set()
-        await until(lambda: target.row(A)() == "downloading")
+        await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A].get("f") == (None if is_lost else b"12345")

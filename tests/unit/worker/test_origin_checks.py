@@ -5,7 +5,7 @@ import pytest
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.aria2.origin_probe import Probe
-from ariacluster_node.worker import origin_checks as room
+from ariacluster_node.worker import origin_checks
 from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, CheckResult, file_changed
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -54,7 +54,7 @@ async def test_unwanted_checks_are_cancelled() -> None:
 
 
 async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "MAX_CONCURRENT_CHECKS", 3)
+    monkeypatch.setattr(origin_checks, "MAX_CONCURRENT_CHECKS", 3)
     origins = FakeOriginProbe({URL: PROBE})
     asking = BackgroundChecks(origins, FakeDownloadStorage())
     async with asyncio.TaskGroup() as group:

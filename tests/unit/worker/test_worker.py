@@ -80,7 +80,7 @@ def whole(node: SiteNode, task_id: str, name: str = "file.bin", data: bytes = b"
 
 async def downloading(site: FakeSite, node: SiteNode, task_id: str = A) -> None:
     await site.commit(*given(task_id, node))
-    await until(lambda: node.row(task_id)() == "downloading")
+    await until(lambda: node.status_of(task_id)() == "downloading")
 
 
 async def rounds(node: SiteNode, count: int = 3) -> None:
@@ -111,7 +111,7 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
     )
     async with working(node):
         await site.commit(Submit(A, node.credentials.encrypt(spec)), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         [job] = node.downloader.added
         assert job == Job(
             gid=A,
@@ -123,7 +123,7 @@ async def test_task_is_downloaded_published_and_completed(site: FakeSite) -> Non
             checksum=spec.checksum,
         )
         whole(node, A, "f")
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
         assert node.task(A).result == Result(total_bytes=5, file_count=1, files=(FileEntry("films/f", 5),))
         await until(lambda: not node.storage.staging and not node.downloader.jobs)
     assert node.storage.published == {"films/f": b"12345"}
@@ -136,7 +136,7 @@ async def test_events_wake_worker(site: FakeSite, monkeypatch: pytest.MonkeyPatc
     async with working(node):
         await downloading(site, node)
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
         await until(lambda: not node.downloader.jobs)
 
 
@@ -151,7 +151,7 @@ async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> 
     async with working(node):
         for task_id in (A, B):
             await site.commit(Submit(task_id, spec), Assign(task_id, 1, node.me.id, ""))
-        await until(lambda: {node.row(A)(), node.row(B)()} == {"downloading"})
+        await until(lambda: {node.status_of(A)(), node.status_of(B)()} == {"downloading"})
         partly(node, A)
     node.downloader.crash()
     node.downloader.restart()
@@ -161,9 +161,9 @@ async def test_task_leaves_a_node_that_lost_its_required_tag(site: FakeSite) -> 
     node.renewed_worker()
     async with working(node):
         await rounds(node)
-        assert node.row(A)() == "downloading", "the leader would give it back"
+        assert node.status_of(A)() == "downloading", "the leader would give it back"
         await site.commit(Register(node.me))
-        await until(lambda: {node.row(A)(), node.row(B)()} == {"pending"})
+        await until(lambda: {node.status_of(A)(), node.status_of(B)()} == {"pending"})
         await rounds(node)
     assert not node.downloader.added and not node.origin_probe.asked
     task = node.task(A)
@@ -176,11 +176,11 @@ async def test_task_that_is_pinned_elsewhere_does_not_begin(site: FakeSite) -> N
     node, other = await site.up("ab")
     async with working(node):
         await site.commit(Submit(A, msgspec.structs.replace(SPEC, node="b")), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
         assert not node.downloader.added
         await site.commit(Assign(A, 2, other.me.id, ""))
         await rounds(node)
-    assert node.row(A)() == "queued"
+    assert node.status_of(A)() == "queued"
 
 
 async def test_tasks_of_other_nodes_are_ignored(site: FakeSite) -> None:
@@ -196,7 +196,7 @@ async def test_failure_has_message_and_code(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         node.downloader.fail(A, 22, "The response status is not successful. status=503")
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     [failure] = node.task(A).failures
     assert (failure.code, failure.kind, failure.attempt) == (22, FailureKind.THROTTLED, 1)
     assert to_text(failure.message) == (
@@ -209,7 +209,7 @@ async def test_permanent_failure_ends_task(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         node.downloader.fail(A, 3)
-        await until(lambda: node.row(A)() == "failed")
+        await until(lambda: node.status_of(A)() == "failed")
     assert node.task(A).reason == "failure.not_found"
 
 
@@ -218,7 +218,7 @@ async def test_long_aria2_message_is_truncated(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         node.downloader.fail(A, 1, "x" * MAX_PROPOSAL_BYTES)
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     assert MAX_ARIA2_CHARS < len(node.task(A).failures[0].message) < MAX_MESSAGE_CHARS
 
 
@@ -229,7 +229,7 @@ async def test_long_file_list_is_truncated(site: FakeSite) -> None:
         for n in range(100):
             node.storage.put(A, f"torrent/{n:03}{'ä' * 400}", b"1")
         node.downloader.complete(A, 100)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     result = node.task(A).result
     assert result
     assert (result.file_count, result.total_bytes) == (100, 100)
@@ -251,7 +251,7 @@ async def test_restarted_aria2_continues_same_attempt(site: FakeSite) -> None:
         await until(lambda: node.worker.problem == "")
         assert node.storage.staging[A]["file.bin"] == b"1", "its bytes are there still"
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert node.task(A).attempt == 1
     assert node.task(A).failures == ()
 
@@ -271,13 +271,13 @@ async def test_crash_before_commit_is_repaired_from_receipt(site: FakeSite) -> N
         node.replica.propose = mute  # type: ignore[method-assign,assignment]
         whole(node, A)
         await until(lambda: refused and A in node.storage.receipts)
-    assert node.row(A)() == "downloading"
+    assert node.status_of(A)() == "downloading"
     node.replica.propose = propose  # type: ignore[method-assign]
     node.downloader.crash()
     node.downloader.restart()
     node.renewed_worker()
     async with working(node):
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
         await until(lambda: not node.storage.staging)
     assert len(node.downloader.added) == 1, "not downloaded twice"
     assert node.storage.published == {"file.bin": b"12345"}
@@ -347,7 +347,7 @@ async def test_receipt_of_older_attempt_completes_task(site: FakeSite) -> None:
     node.storage.put(A, "file.bin", b"old")
     await publish(node.storage, A, 1, "")
     async with working(node):
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert not node.downloader.added
     assert node.storage.published == {"file.bin": b"old"}
 
@@ -360,7 +360,7 @@ async def test_removed_task_leaves_no_files(site: FakeSite, word: type[Cancel | 
         node.storage.put(A, "file.bin", b"1")
         await site.commit(word(A))
         await until(lambda: not node.downloader.jobs and not node.storage.staging)
-    assert node.row(A)() == state
+    assert node.status_of(A)() == state
 
 
 async def test_task_removed_with_data_leaves_no_files(site: FakeSite) -> None:
@@ -368,7 +368,7 @@ async def test_task_removed_with_data_leaves_no_files(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
         assert node.storage.published
         node.storage.refusal = "The disk is gone."
         await site.commit(Remove(A, data=True))
@@ -401,7 +401,7 @@ async def test_useless_partial_file_is_not_resumed(site: FakeSite) -> None:
         node.storage.put(A, "file.bin", b"1")
         node.storage.put(A, "file.bin.aria2", b"control")
         node.downloader.fail(A, 32, "checksum")
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
         await site.commit(Assign(A, 2, node.me.id, ""))
         await until(lambda: len(node.downloader.added) == 2)
         assert node.storage.staging[A] == {}
@@ -412,7 +412,7 @@ async def test_staging_error_is_blamed_on_node(site: FakeSite) -> None:
     node.storage.refusal = "The disk is full."
     async with working(node):
         await site.commit(*given(A, node))
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     [failure] = node.task(A).failures
     assert (failure.kind, failure.code, failure.message) == (FailureKind.NODE, 17, "The disk is full.")
     assert node.downloader.added == []
@@ -424,7 +424,7 @@ async def test_publishing_error_is_blamed_on_node(site: FakeSite) -> None:
         await downloading(site, node)
         node.storage.refusal = "The folder is not writable."
         whole(node, A)
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
         assert node.downloader.removed == [A]
     [failure] = node.task(A).failures
     assert (failure.kind, failure.message) == (FailureKind.NODE, "The folder is not writable.")
@@ -435,7 +435,7 @@ async def test_option_refused_by_aria2_fails_task(site: FakeSite) -> None:
     node.downloader.refusal = "We encountered a problem while processing the option '--split'."
     async with working(node):
         await site.commit(*given(A, node))
-        await until(lambda: node.row(A)() == "failed")
+        await until(lambda: node.status_of(A)() == "failed")
     [failure] = node.task(A).failures
     assert (failure.kind, failure.code) == (FailureKind.CONTENT, 28)
     assert "'--split'" in node.task(A).reason
@@ -448,7 +448,7 @@ async def test_failing_task_does_not_stop_others(site: FakeSite) -> None:
         node.downloader.refusal = "no"
         await site.commit(*given(A, node))
         whole(node, B)
-        await until(lambda: (node.row(A)(), node.row(B)()) == ("failed", "completed"))
+        await until(lambda: (node.status_of(A)(), node.status_of(B)()) == ("failed", "completed"))
 
 
 async def test_nothing_is_deleted_before_state_is_ready(site: FakeSite) -> None:
@@ -466,7 +466,7 @@ async def test_nothing_is_deleted_before_state_is_ready(site: FakeSite) -> None:
         assert node.downloader.added == []
         node.consensus._ready = True
         await until(lambda: set(node.storage.staging) == {A})
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
     assert node.storage.staging[A]["file.bin"] == b"1"
 
 
@@ -479,10 +479,10 @@ async def test_problem_is_reported_until_solved(site: FakeSite) -> None:
         await until(lambda: node.worker.problem == "The download folder is gone.")
         await site.commit(*given(A, node))
         await rounds(node)
-        assert node.row(A)() == "queued", "a node problem fails no task"
+        assert node.status_of(A)() == "queued", "a node problem fails no task"
         assert node.downloader.added == []
         node.storage.folder_problem = ""
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         assert node.worker.problem == ""
 
 
@@ -506,9 +506,9 @@ async def test_failed_report_is_repeated(site: FakeSite) -> None:
         site.consensus.full = True
         node.downloader.fail(A, 1)
         await rounds(node)
-        assert node.row(A)() == "downloading"
+        assert node.status_of(A)() == "downloading"
         site.consensus.full = False
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     assert len(node.task(A).failures) == 1
 
 
@@ -518,9 +518,9 @@ async def test_retried_task_is_published_beside_old_file(site: FakeSite) -> None
         await downloading(site, node)
         await site.commit(Cancel(A), Retry(A), Assign(A, 2, node.me.id, ""))
         await until(lambda: len(node.downloader.added) == 2)
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert node.task(A).attempt == 2
 
 
@@ -529,7 +529,7 @@ async def test_receipt_never_deletes_published_files(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed" and not node.storage.staging)
+        await until(lambda: node.status_of(A)() == "completed" and not node.storage.staging)
     # The crash came between the commit and the cleanup.
     node.storage.staging[A] = {}
     node.storage._moved[A] = {"file.bin": b"12345"}
@@ -556,7 +556,7 @@ async def test_worker_continues_after_aria2_error(site: FakeSite) -> None:
     node.downloader.add_all = broken  # type: ignore[method-assign]
     async with background_tasks(node.worker.run()):
         await site.commit(*given(A, node), Register(node.me))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
     assert failed
     assert node.task(A).attempt == 1
 
@@ -633,7 +633,7 @@ async def test_folder_problem_stops_downloads_and_keeps_bytes(site: FakeSite) ->
         node.storage.folder_problem = node.storage.refusal = "The download folder is not the folder it was."
         await until(lambda: not node.downloader.jobs)
         await rounds(node)
-        assert (node.row(A)(), node.downloader.jobs) == ("downloading", {})
+        assert (node.status_of(A)(), node.downloader.jobs) == ("downloading", {})
         node.storage.folder_problem = node.storage.refusal = ""
         await until(lambda: A in node.downloader.jobs)
     assert node.storage.staging[A]["file.bin"] == b"123"
@@ -649,7 +649,7 @@ async def test_new_task_is_not_blamed_for_missing_folder(site: FakeSite) -> None
         await until(lambda: node.worker.problem != "")
         await rounds(node)
         node.storage.folder_problem = node.storage.refusal = ""
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
     assert (node.task(A).attempt, node.task(A).failures) == (1, ())
 
 
@@ -659,7 +659,7 @@ async def test_complete_download_is_published_despite_folder_problem(site: FakeS
         await downloading(site, node)
         node.storage.folder_problem = "Its permissions are odd."
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
 
 
 async def test_folder_problem_is_not_blamed_on_task(site: FakeSite) -> None:
@@ -670,7 +670,7 @@ async def test_folder_problem_is_not_blamed_on_task(site: FakeSite) -> None:
         node.downloader.fail(A, 16, "Failed to open the file")  # before the next folder check
         await until(lambda: not node.downloader.jobs)
         await rounds(node)
-        assert node.row(A)() == "downloading"
+        assert node.status_of(A)() == "downloading"
         node.storage.folder_problem = ""
         await until(lambda: A in node.downloader.jobs)
     assert node.task(A).failures == ()
@@ -684,9 +684,9 @@ async def test_complete_download_is_published_when_disk_recovers(site: FakeSite)
         whole(node, A)
         await until(lambda: node.worker.problem != "")
         await rounds(node)
-        assert node.row(A)() == "downloading", "it is complete and can wait"
+        assert node.status_of(A)() == "downloading", "it is complete and can wait"
         node.storage.folder_problem = node.storage.refusal = ""
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
 
 
 async def test_folders_stay_while_aria2_may_run(site: FakeSite) -> None:
@@ -748,7 +748,7 @@ async def resumed(site: FakeSite, node: SiteNode, origins: FakeOriginProbe, size
     """Start a task with a file of that size, pause it, and assign it to the same node again."""
     origins.otherwise = None
     await site.commit(Submit(A, SPEC), SetFileInfo(A, size, validator), Assign(A, 1, node.me.id, ""))
-    await until(lambda: node.row(A)() == "downloading")
+    await until(lambda: node.status_of(A)() == "downloading")
     partly(node, A)
     await site.commit(Pause(A))
     await until(lambda: not node.downloader.jobs)
@@ -781,7 +781,7 @@ async def test_partial_file_is_resumed_unless_origin_changed(
     origins.answers[URL] = answer
     async with working(node):
         await resumed(site, node, origins, 10)
-        await until(lambda: A in node.downloader.jobs and node.row(A)() == "downloading")
+        await until(lambda: A in node.downloader.jobs and node.status_of(A)() == "downloading")
         assert node.storage.staging[A].get("file.bin") == (b"123" if continues else None)
         assert origins.asked == [URL], "once, and not before there was something"
         if not continues and answer:
@@ -818,7 +818,7 @@ async def test_server_is_not_asked_without_partial_file_or_known_size(site: Fake
     origins = node.origin_probe
     async with working(node):
         await site.commit(Submit(A, SPEC), SetFileInfo(A, 10, '"1"'), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         await site.commit(Pause(A))
         await until(lambda: not node.downloader.jobs)
         await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
@@ -835,9 +835,9 @@ async def test_file_that_does_not_fit_beside_another_is_given_back(site: FakeSit
         await downloading(site, node, B)
         node.downloader.progress(A, 1, size)
         node.downloader.progress(B, 1, size)
-        await until(lambda: node.row(B)() == "pending")
+        await until(lambda: node.status_of(B)() == "pending")
     assert (node.task(B).size, node.task(B).data_node, node.task(B).failures) == (size, None, ())
-    assert (node.row(A)(), node.origin_probe.asked) == ("downloading", [])
+    assert (node.status_of(A)(), node.origin_probe.asked) == ("downloading", [])
 
 
 async def test_aria2_reports_size_at_start(site: FakeSite) -> None:
@@ -867,7 +867,7 @@ async def test_size_that_differs_from_partial_file_restarts_download(site: FakeS
     async with working(node):
         await resumed(site, node, origins, 10)
         node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 3, 12)
-        await until(lambda: node.row(A)() == "downloading" and node.task(A).attempt == 2)
+        await until(lambda: node.status_of(A)() == "downloading" and node.task(A).attempt == 2)
         await rounds(node)
     assert node.task(A).size == 12
     assert len(node.downloader.added) == 3, "once more, and only once"
@@ -879,13 +879,13 @@ async def test_document_size_differs_from_its_content(site: FakeSite) -> None:
     spec = TaskSpec(urls=("http://origin/x.torrent?key=1",))
     async with working(node):
         await site.commit(Submit(A, spec), SetFileInfo(A, 10), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         partly(node, A)
         await site.commit(Pause(A))
         await until(lambda: not node.downloader.jobs)
         node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 3, 5000)
         await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
     assert len(node.downloader.added) == 2
     assert node.storage.staging[A]["file.bin"] == b"123"
 
@@ -896,7 +896,7 @@ async def test_retry_after_of_server_is_reported(site: FakeSite, not_before: int
     async with working(node):
         await downloading(site, node)
         node.downloader.fail(A, 22, "The response status is not successful. status=503", retry_after=not_before)
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     assert node.task(A).not_before == site.clock.now() + not_before
     assert node.task(A).failed_attempts == 0
     assert [origin.until for origin in node.replica.state.holds.values()] == [site.clock.now() + not_before]
@@ -907,7 +907,7 @@ async def test_missing_retry_after_uses_default_delay(site: FakeSite) -> None:
     async with working(node):
         await downloading(site, node)
         node.downloader.fail(A, 29)
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
     assert node.task(A).failed_attempts == 0
     assert 0 < node.task(A).not_before - site.clock.now() < 10_000
 
@@ -939,7 +939,7 @@ async def test_task_that_crashes_aria2_is_found(site: FakeSite, monkeypatch: pyt
     others = [task_id for task_id in (A, B, C) if task_id != culprit]
     async with working(node):
         await site.commit(*given(A, node), *given(B, node), *given(C, node))
-        await until(lambda: node.row(culprit)() == "pending")
+        await until(lambda: node.status_of(culprit)() == "pending")
         await until(lambda: set(node.downloader.jobs) == set(others), within_s=5)
     [failure] = node.task(culprit).failures
     assert (failure.kind, failure.code) == (FailureKind.NODE, 0)
@@ -955,10 +955,10 @@ async def test_task_that_crashes_aria2_in_two_attempts_fails(site: FakeSite) -> 
     crash_on(node, A)
     async with working(node):
         await site.commit(*given(A, node))
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
         await site.commit(Assign(A, 2, node.me.id, ""))
         await until(lambda: len(node.task(A).failures) == 2)
-    assert node.row(A)() == "failed"
+    assert node.status_of(A)() == "failed"
 
 
 async def test_task_that_failed_by_crashes_keeps_its_partial_data(site: FakeSite) -> None:
@@ -966,7 +966,7 @@ async def test_task_that_failed_by_crashes_keeps_its_partial_data(site: FakeSite
     await site.commit(*given(A, node), Start(A, 1))
     await site.commit(aria2_crashed(node.task(A), 3), Assign(A, 2, node.me.id, ""))
     await site.commit(aria2_crashed(node.task(A), 3))
-    assert (node.row(A)(), node.task(A).data_node) == ("failed", node.me.id)
+    assert (node.status_of(A)(), node.task(A).data_node) == ("failed", node.me.id)
 
 
 async def test_single_crash_blames_no_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -1053,7 +1053,7 @@ async def test_address_change_restarts_only_downloads_that_stop_moving(site: Fak
     async with working(node):
         await downloading(site, node)
         await site.commit(Submit(B, SPEC), Assign(B, 1, node.me.id, ""))
-        await until(lambda: node.row(B)() == "downloading")
+        await until(lambda: node.status_of(B)() == "downloading")
         node.downloader.progress(B, 10, 100, speed=5)
         await site.commit(Register(msgspec.structs.replace(node.me, address="10.9.9.9")))
         await until(lambda: len(node.downloader.added) == 3)
@@ -1064,7 +1064,7 @@ async def test_connection_limit_reaches_aria2(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await site.commit(Submit(A, SPEC), Assign(A, 1, node.me.id, "", connections=3))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
     assert node.downloader.added[0].connections == 3
 
 
@@ -1074,7 +1074,7 @@ async def test_completion_rate_is_measured(site: FakeSite) -> None:
         assert node.worker.completion_rate == 0.0
         await downloading(site, node, A)
         whole(node, A)
-        await until(lambda: node.row(A)() == "completed" and node.worker.completion_rate > 0)
+        await until(lambda: node.status_of(A)() == "completed" and node.worker.completion_rate > 0)
         assert node.worker.completion_rate < 1
 
 
@@ -1107,7 +1107,7 @@ async def test_downloads_that_end_together_are_reported_together(
         for id in ids:
             whole(node, id, f"{id}.bin")
         await until(lambda: not node.storage.staging and not node.downloader.jobs)
-        assert all(node.row(id)() == "completed" for id in ids)
+        assert all(node.status_of(id)() == "completed" for id in ids)
     assert sum(wanted["publish_all"]) == sum(wanted["open_all"]) == sum(wanted["discard_all"]) == 20
     assert max(map(len, wanted.values())) <= 3
     assert site.consensus.last - begun <= 3
@@ -1123,12 +1123,12 @@ async def test_large_file_is_flushed_in_background(site: FakeSite, monkeypatch: 
         whole(node, A, "large.bin", b"12345")
         await rounds(node)
         whole(node, B, "small.bin", b"123")
-        await until(lambda: node.row(B)() == "completed")
+        await until(lambda: node.status_of(B)() == "completed")
         await downloading(site, node, C)
-        assert node.row(A)() == "downloading"
+        assert node.status_of(A)() == "downloading"
         assert set(node.storage.published) == {"small.bin"}
         node.storage.disk.set()
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert set(node.storage.published) == {"small.bin", "large.bin"}
 
 
@@ -1151,7 +1151,7 @@ async def test_failed_publication_does_not_block_others(site: FakeSite) -> None:
         node.downloader.complete(B, 5)  # without a file
         whole(node, A, "a.bin")
         whole(node, C, "c.bin")
-        await until(lambda: node.row(A)() == node.row(C)() == "completed" and bool(node.task(B).failures))
+        await until(lambda: node.status_of(A)() == node.status_of(C)() == "completed" and bool(node.task(B).failures))
     assert set(node.storage.published) == {"a.bin", "c.bin"}
 
 
@@ -1194,7 +1194,7 @@ async def test_task_that_ends_while_publishing_keeps_files(site: FakeSite, word:
         await until(lambda: len(node.downloader.jobs) == 2)
         whole(node, A, "a.bin")
         whole(node, B, "b.bin")
-        await until(lambda: node.row(B)() == "completed" and not node.storage.staging)
+        await until(lambda: node.status_of(B)() == "completed" and not node.storage.staging)
     assert set(node.storage.published) == {"a.bin", "b.bin"}
 
 
@@ -1216,7 +1216,7 @@ async def test_complete_file_is_not_downloaded_again_during_flush(site: FakeSite
     node.renewed_worker()
     async with working(node):
         node.storage.disk.set()
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert len(node.downloader.added) == 1
     assert (node.task(A).node, len(node.storage.published)) == (node.me.id, 1)
 
@@ -1235,11 +1235,11 @@ async def test_failed_publication_is_explained_and_repeated(site: FakeSite, monk
 
         node.storage.publish_all = refused  # type: ignore[method-assign]
         whole(node, A)
-        await until(lambda: node.row(A)() == "pending")
+        await until(lambda: node.status_of(A)() == "pending")
         assert node.task(A).reason == "The folder may not be written."
         assert not node.downloader.jobs, "others get the slot"
         node.storage.publish_all = publish_all  # type: ignore[method-assign]
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")
     assert len(node.downloader.added) == 1
 
 
@@ -1249,9 +1249,9 @@ async def test_stalled_download_makes_room_only_if_another_waits(site: FakeSite)
         await site.commit(UpdateSettings(ClusterSettings(slots=1, stall_timeout=0.05)))
         await downloading(site, node)
         await asyncio.sleep(0.1)
-        assert node.row(A)() == "downloading"
+        assert node.status_of(A)() == "downloading"
         await site.commit(*given(B, node))
-        await until(lambda: node.row(B)() == "downloading")
+        await until(lambda: node.status_of(B)() == "downloading")
         task = node.task(A)
         assert (task.state, task.failures, task.failed_attempts) == (TaskState.PENDING, (), 0)
         assert task.reason.startswith("released.no_peers")
@@ -1279,7 +1279,7 @@ async def test_download_that_is_moved_as_it_finishes_is_not_published_twice(
         await site.commit(*given(A, node))
         await until(lambda: node.task(A).attempt == 2)
         await rounds(node)
-    assert (node.row(A)(), node.task(A).node) == ("queued", other.me.id)
+    assert (node.status_of(A)(), node.task(A).node) == ("queued", other.me.id)
 
 
 async def test_small_torrent_is_flushed_in_background(site: FakeSite) -> None:
@@ -1289,10 +1289,10 @@ async def test_small_torrent_is_flushed_in_background(site: FakeSite) -> None:
     spec = msgspec.structs.replace(SPEC, urls=(f"magnet:?xt=urn:btih:{'a' * 40}",))
     async with working(node):
         await site.commit(Submit(A, spec), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.row(A)() == "downloading")
+        await until(lambda: node.status_of(A)() == "downloading")
         whole(node, A)
         await rounds(node)
         await downloading(site, node, B)
         assert not node.storage.published
         node.storage.disk.set()
-        await until(lambda: node.row(A)() == "completed")
+        await until(lambda: node.status_of(A)() == "completed")

@@ -1,4 +1,4 @@
-"""All file access of the Raft adapter, in one folder.
+"""All file access of Raft, in one folder.
 
 Assumes only what POSIX guarantees: data is durable after `File.sync`, and names after `Disk.sync_folder`. Before that,
 a power cut may keep any part. A killed process loses nothing that it has written.

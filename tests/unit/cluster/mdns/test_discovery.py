@@ -13,8 +13,8 @@ from structlog.testing import capture_logs
 from zeroconf import IPVersion, Zeroconf
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
+from ariacluster_node.cluster.mdns import discovery as discovery_module
 from ariacluster_node.cluster.mdns import discovery as module
-from ariacluster_node.cluster.mdns import discovery as sleep
 from ariacluster_node.cluster.mdns import records
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
@@ -283,8 +283,8 @@ async def test_cache_is_discarded_after_suspend(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(module, "REFRESH_INTERVAL_S", 0.1)
     monkeypatch.setattr(module, "_QUERY_TIMEOUT_MS", 500)
     slept, gone, stays, come, own = 0.0, node(), node(), node(), node()
-    real = sleep.clocks
-    monkeypatch.setattr(sleep, "clocks", lambda: tuple(clock + slept for clock in real()))
+    real = discovery_module.clocks
+    monkeypatch.setattr(discovery_module, "clocks", lambda: tuple(clock + slept for clock in real()))
     with capture_logs() as logs:
         async with announced(own) as discovery, announced(stays), stranger() as report:
             await report(gone.node_id, to_txt(gone))

@@ -20,7 +20,7 @@ from ariacluster_node.raft.store.disk import Disk, DiskFailed
 from ariacluster_node.raft.store.snapshots import Outgoing, SnapshotMeta, Snapshots
 from tests.support.raft.power import Killed, PowerDisk
 
-FIXTURES = Path(__file__).parents[2] / "fixtures"
+FIXTURES = Path(__file__).parents[3] / "fixtures"
 FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 CHUNKS = [b"first", b"second" * 100, b"third"]
 

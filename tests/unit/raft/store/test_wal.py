@@ -31,7 +31,7 @@ from ariacluster_node.raft.store.wal_format import (
 )
 from tests.support.raft.power import Killed, PowerDisk
 
-FIXTURES = Path(__file__).parents[2] / "fixtures"
+FIXTURES = Path(__file__).parents[3] / "fixtures"
 Base = tuple[int, int] | None
 FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
