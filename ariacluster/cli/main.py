@@ -99,7 +99,8 @@ def _rejoin_bash_words() -> None:
     """Undo bash's split at `:` and `=` before the cursor. Typer would take the parts of a `--url` for arguments."""
     words, cursor = os.environ["COMP_WORDS"].split("\n"), int(os.environ["COMP_CWORD"])
     before = re.sub(r"(?m)^(--[\w-]+)\n=$", r"\1", "\n".join(words[:cursor]).replace("\n:\n", ":")).split("\n")
-    os.environ.update(COMP_WORDS="\n".join(before + words[cursor:]), COMP_CWORD=str(len(before)))
+    joined = before + words[cursor:]
+    os.environ.update(COMP_WORDS="\n".join(joined), COMP_CWORD=str(cursor - len(words) + len(joined)))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
