@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from email.errors import MessageError
 from email.header import decode_header, make_header
 from itertools import count
-from posixpath import splitext
 from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.errors import InvalidInput
@@ -40,6 +39,21 @@ _DISPOSITION_TYPE = re.compile(r"^(?:attachment|inline)[\s,:]+|, ?(?:attachment|
 
 _CHINESE = re.compile(rb"[\x80-\xff]{4}|(?<![A-Za-z\x80-\xff])[\x80-\xff]{2}")
 """Two accented letters inside a word, as in "Größe", would be valid GB 2312, too."""
+
+_WINDOWS_PATH = re.compile(r"(?:[A-Za-z]:|\.\.?|\\)\\")
+"""The start of a path with a drive, dots or a server. Its sender has not meant the backslashes as escapes."""
+
+_EXTENSION = re.compile(
+    r"""(?<=[^.])(?:
+        (?: (?:\.pkg)?\.tar(?:\.[a-z][a-z0-9]{0,5})? | \.[a-z][a-z0-9]{0,6}\.(?:gz|bz2?|xz|zstd?|lz[4o]?|lzma|br|z)
+          | \.(?:7z|zip|rar|iso) )
+        (?:\.(?:[0-9]{3}|sig|asc|md5|sha[0-9]{1,3}))?  # a volume or signature of an archive
+        | \.part[0-9]{1,4}\.rar | \.vol[0-9]{1,4}\+[0-9]{1,4}\.par2 | \.user\.js
+        | \.[^.\s]{1,16}
+    )\Z""",
+    re.IGNORECASE | re.VERBOSE,
+)
+"""The end of a name by which programs recognize a file, or find the other volumes of an archive."""
 
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -125,23 +139,26 @@ def _folded(path: str) -> str:
     return unicodedata.normalize("NFD", path.upper().casefold())
 
 
+def split_extension(name: str) -> tuple[str, str]:
+    """Return the stem and the extension, which may be empty or have several parts, such as `.tar.gz`."""
+    found = _EXTENSION.search(name)
+    return (name[: found.start()], found[0]) if found else (name, "")
+
+
 def fit(name: str, limit: int = MAX_NAME_BYTES) -> str:
     """Cut a name to `limit` bytes of UTF-8; keep its extension."""
     if len(name.encode(errors="replace")) <= limit:
         return name
-    found = re.search(r"(?:\.tar)?\.[^.\s]{1,16}$", name)
-    extension = found[0] if found else ""
+    stem, extension = split_extension(name)
     room = limit - len(extension.encode(errors="replace"))
-    stem = name[: len(name) - len(extension)].encode(errors="replace")[:room].decode(errors="ignore")
+    stem = stem.encode(errors="replace")[:room].decode(errors="ignore")
     return stem.rstrip(" .\u200d") + extension
 
 
 def numbered(name: str, number: int) -> str:
-    """Return `name.1.ext` for a name that is taken, as aria2 does. The stem is cut to the file system's limit."""
-    stem, extension = splitext(name)
-    if len(f".{number}{extension}".encode(errors="surrogateescape")) >= MAX_NAME_BYTES:
-        stem, extension = name, ""
-    ending = f".{number}{extension}"
+    """Return `name.1.ext` for a name that is taken. The stem is cut to the file system's limit."""
+    stem, extension = split_extension(name)
+    stem, ending = stem[:MAX_NAME_BYTES], f".{number}{extension}"
     while stem and len((stem + ending).encode(errors="surrogateescape")) > MAX_NAME_BYTES:
         stem = stem[:-1]
     return stem + ending
@@ -163,12 +180,17 @@ def _fields(header: str) -> dict[str, str]:
     at = 0
     while at < len(header):
         if found := _PARAMETER.match(header, at):
-            value = re.sub(r'\\(["\\])', r"\1", found[2]) if found[2] is not None else found[3].strip()
+            value = _unescape(found[2]) if found[2] is not None else found[3].strip()
             fields.setdefault(lower(found[1]), value)
             at = found.end()
         else:  # `attachment`, or nothing between two semicolons
             at = header.find(";", at) + 1 or len(header)
     return fields
+
+
+def _unescape(quoted: str) -> str:
+    """Remove the backslashes that escape the next character (RFC 9110, section 5.6.4)."""
+    return re.sub(r'\\(["\\])' if _WINDOWS_PATH.match(quoted) else r"\\(.)", r"\1", quoted)
 
 
 def _extended(value: str) -> str:

@@ -20,7 +20,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster.domain.file_names import STAGING, fit, numbered, split_path
+from ariacluster.domain.file_names import STAGING, fit, numbered, split_extension, split_path
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster_node.storage.cross_device import CrossDeviceCopy, is_same_tree
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
@@ -419,7 +419,7 @@ def _run_moves(
         reserved = is_retry
         while not _move_or_copy(data / move.source, destination / move.target, copy_to_destination, reserved=reserved):
             reserved = False
-            is_renamed = not move.target.startswith(os.path.splitext(move.source)[0])
+            is_renamed = not move.target.startswith(split_extension(move.source)[0])
             move = Move(move.source, _free_name(os.fspath(destination), move.target if is_renamed else move.source))
             publication = _renamed(publication, index, move)
             save(publication)

@@ -1,13 +1,13 @@
 """A download folder in memory."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Iterable, Sequence
 from itertools import count
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.file_names import numbered
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
 from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
 
@@ -182,9 +182,8 @@ class FakeDownloadStorage:
         self._moved.pop(task_id, None)
 
     def _free(self, target: str) -> str:
-        stem, extension = os.path.splitext(target)
         taken = {_top(path, target) for path in self.published}
-        names = (target if n == 0 else f"{stem}.{n}{extension}" for n in count())
+        names = (target if n == 0 else numbered(target, n) for n in count())
         return next(name for name in names if name not in taken)
 
 

@@ -51,6 +51,13 @@ from ariacluster.domain.file_names import fit, name_from_header, numbered, to_fi
         ("attachment; filename*0*=UTF-8''Gr%C3%B6; filename*1*=%C3%9Fe.zip", "Größe.zip"),
         ('attachment; filename="../../etc/passwd"', "passwd"),
         (r'attachment; filename="C:\Users\ada\disk.iso"', "disk.iso"),
+        (r'attachment; filename="C:\\Users\\ada\\disk.iso"', "disk.iso"),
+        (r'attachment; filename="\\nas\share\disk.iso"', "disk.iso"),
+        (r'attachment; filename="..\..\disk.iso"', "disk.iso"),
+        (r'attachment; filename="files\\disk.iso"', "disk.iso"),
+        (r"attachment; filename=files\disk.iso", "disk.iso"),
+        (r'attachment; filename="f\oo.html"', "foo.html"),
+        (r'attachment; filename="Ada\'s \(1\).zip"', "Ada's (1).zip"),
         ('attachment; filename=""', ""),
         ('attachment; filename=".."', ""),
         ("attachment", ""),
@@ -84,6 +91,18 @@ def test_any_header_gives_one_usable_file_name(header: bytes) -> None:
     assert name not in (".", "..")
     assert len(name.encode()) <= 255
     assert to_file_name(name) == name
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("x.1.tar.gz", "x-2.0.1.tar.xz", "X.1.TAR.ZST", "x.1.pkg.tar.zst", "x.1.tar.gz.sig", "x.1.csv.gz", "x.1.tar"),
+        *("x.1.part01.rar", "x.1.7z.001", "x.1.tar.gz.002", "x.1.vol03+04.par2", "x.1.user.js", "x.final.1.pdf"),
+        *("x-6.2.1.gz", ".bashrc.1", ".config.1.json", "..x.1", "Dr. Who.1"),
+    ],
+)
+def test_number_stands_before_the_whole_extension(name: str) -> None:
+    assert numbered(name.replace(".1", ""), 1) == name
 
 
 def test_numbered_name_fits_despite_a_long_extension() -> None:
