@@ -5,10 +5,12 @@ The largest accepted torrent takes a tenth of a second: call this in a thread.
 
 import hashlib
 import re
-from itertools import dropwhile
+from itertools import count
 from typing import NamedTuple, TypeAlias
+from urllib.parse import quote
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_names import numbered
 from ariacluster.messages import message
 
 Value: TypeAlias = "int | bytes | list[Value] | dict[bytes, Value] | None"
@@ -45,17 +47,23 @@ MAX_TRACKERS = 100
 
 _FLOAT = re.compile(rb"i[0-9]+\.[0-9E+-]+e")
 
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+
+_BINARY = re.compile(r"[\x00-\x07\x0b\x0e-\x1f\x7f]")
+"""The control characters that aria2 escapes. It refuses the others: backspace, tab, form feed and line breaks."""
+
 _PADDING_PATH = re.compile(r"^\.(?:pad|____padding_file)/[0-9]+$|(?:^|/)_____padding_file_")
 """The padding of libtorrent and BitComet, which may lack the attribute of BEP 47."""
 
 
 class TorrentFile(NamedTuple):
     """A file of a torrent: path relative to the torrent's folder, length in bytes. `padding`: it only aligns the next
-    file (BEP 47) and is not wanted."""
+    file (BEP 47) and is not wanted. `renamed`: aria2 would choose another path."""
 
     path: str
     length: int
     padding: bool = False
+    renamed: bool = False
 
 
 class Torrent(NamedTuple):
@@ -83,12 +91,12 @@ def read_torrent(data: bytes) -> Torrent:
         raise _invalid("torrent.no_info")
     if b"pieces" not in info and (b"meta version" in info or b"piece layers" in top):
         raise _invalid("torrent.version")
-    name = _path([info.get(b"name.utf-8", info.get(b"name"))], "torrent.field_name")
-    files, single = _files(info, name)
+    name, renamed = _path([info.get(b"name.utf-8", info.get(b"name"))], "torrent.field_name")
+    files, single = _files(info, name, renamed=renamed)
     web_seeds = _urls(top.get(b"url-list"))
     if _expanded_chars(name, files, web_seeds) > MAX_EXPANDED_CHARS:
         raise _invalid("torrent.expanded")
-    _check_folders(files)
+    files = _keep_apart(files)
     size = sum(file.length for file in files)
     piece_length, pieces = info.get(b"piece length"), info.get(b"pieces")
     if not isinstance(piece_length, int) or not 0 < piece_length <= MAX_PIECE_BYTES:
@@ -116,14 +124,30 @@ def _expanded_chars(name: str, files: tuple[TorrentFile, ...], web_seeds: tuple[
     return paths * (1 + len(web_seeds)) + len(files) * sum(map(len, web_seeds))
 
 
-def _check_folders(files: tuple[TorrentFile, ...]) -> None:
-    numbers: dict[tuple[int, str], int] = {}  # by the number of the parent and the name
+def _keep_apart(files: tuple[TorrentFile, ...]) -> tuple[TorrentFile, ...]:
+    """Number the files whose path belongs to a folder or an earlier file. Only padding files may share one."""
+    folders: dict[tuple[int, str], int] = {}  # their numbers, by the number of the parent and the name
+    parents: dict[str, int] = {}
     for folder in {file.path.rpartition("/")[0] for file in files}:
         parent = -1
         for name in filter(None, folder.split("/")):
-            parent = numbers.setdefault((parent, name), len(numbers))
-        if len(numbers) > MAX_FOLDERS:
+            parent = folders.setdefault((parent, name), len(folders))
+        parents[folder] = parent
+        if len(folders) > MAX_FOLDERS:
             raise _invalid(message("torrent.many_folders", most=MAX_FOLDERS))
+    is_padding = dict.fromkeys(folders, False)
+    numbers = count(1)  # one series for all names, so that no number is tried twice
+
+    def claim(file: TorrentFile) -> TorrentFile:
+        folder, slash, wanted = file.path.rpartition("/")
+        name = wanted
+        # aria2 strips the spaces at the end of a path that it is given.
+        while (key := (parents[folder], name.rstrip(" "))) in is_padding and not (file.padding and is_padding[key]):
+            name = numbered(wanted, next(numbers))
+        is_padding[key] = file.padding
+        return file if name == wanted else file._replace(path=folder + slash + name, renamed=True)
+
+    return tuple(map(claim, files))
 
 
 def _urls(value: Value) -> tuple[str, ...]:
@@ -153,10 +177,10 @@ def _encode_string(text: bytes) -> bytes:
     return b"%d:%b" % (len(text), text)
 
 
-def _files(info: dict[bytes, Value], name: str) -> tuple[tuple[TorrentFile, ...], bool]:
+def _files(info: dict[bytes, Value], name: str, *, renamed: bool) -> tuple[tuple[TorrentFile, ...], bool]:
     listed = info.get(b"files")
     if listed is None:
-        return (TorrentFile(name, _length(info.get(b"length"))),), True
+        return (TorrentFile(name, _length(info.get(b"length")), renamed=renamed),), True
     if not isinstance(listed, list) or not listed:
         raise _invalid("torrent.file_list")
     files = []
@@ -166,11 +190,11 @@ def _files(info: dict[bytes, Value], name: str) -> tuple[tuple[TorrentFile, ...]
         parts = entry.get(b"path.utf-8", entry.get(b"path"))
         if not isinstance(parts, list) or not parts:
             raise _invalid("torrent.no_path")
-        path = _path(parts, "torrent.field_path")
+        path, is_cleaned = _path(parts, "torrent.field_path")
         attributes = entry.get(b"attr")
         padding = isinstance(attributes, bytes) and b"p" in attributes
         padding |= bool(_PADDING_PATH.search(path))
-        files.append(TorrentFile(path, _length(entry.get(b"length")), padding))
+        files.append(TorrentFile(path, _length(entry.get(b"length")), padding, renamed or is_cleaned))
     return tuple(files), False
 
 
@@ -180,20 +204,33 @@ def _length(value: Value) -> int:
     return value
 
 
-def _path(values: list[Value], field: str) -> str:
-    """Join the parts of a path. It must not lead out of its folder. As in aria2, a slash in a part separates
-    folders, and empty parts at the start are ignored."""
-    path = "/".join(
-        value.decode(errors="replace") if isinstance(value, bytes) else ""
-        for value in dropwhile(lambda part: part == b"", values)
-    )
+def _path(values: list[Value], field: str) -> tuple[str, bool]:
+    """Return a path that stays in its folder, and whether it differs from aria2's.
+
+    As in aria2, a slash in a part separates folders, and empty parts are ignored. As in libtorrent, a control character
+    becomes `_`. Paths that aria2 refuses can't be repaired, because they are part of the info hash.
+    """
+    parts = [_decode(value) for value in values if isinstance(value, bytes)]
+    path = "/".join(parts)
     if len(path) > MAX_PATH_CHARS:
         raise _invalid(message("torrent.long_path", field=field, most=MAX_PATH_CHARS))
-    if path[:1] in ("", "/") or path[-1] == "/" or not {".", ".."}.isdisjoint(path.split("/")):
+    in_aria2 = "/".join(quote(part, safe="") if _BINARY.search(part) else part for part in parts)
+    names = in_aria2.split("/")
+    is_absolute = field == "torrent.field_name" and not names[0]  # other paths follow the name
+    if len(parts) < len(values) or is_absolute or not names[-1] or "." in names or ".." in names:
         raise _invalid(message("torrent.outside", field=field, path=repr(path[:200])))
-    if any(char < " " for char in path):
+    if _CONTROL.search(in_aria2):
         raise _invalid(message("torrent.control_character", field=field, path=repr(path)))
-    return path
+    cleaned = "/".join(name for name in _CONTROL.sub("_", path).split("/") if name not in ("", ".", ".."))
+    return cleaned, cleaned != in_aria2
+
+
+def _decode(part: bytes) -> str:
+    """Escape a name in another encoding than UTF-8, as aria2 does. That keeps such names apart."""
+    try:
+        return part.decode()
+    except UnicodeDecodeError:
+        return quote(part, safe="")
 
 
 def _invalid(reason: str) -> InvalidInput:

@@ -1,14 +1,13 @@
-"""Prepare a torrent or Metalink for aria2: decompress it, shorten long paths, find its links and padding files."""
+"""Prepare a torrent or Metalink for aria2: decompress it, rename files, find its links and padding files."""
 
 import zlib
 from collections.abc import Mapping
 from itertools import chain, islice
-from posixpath import splitext
 
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit
+from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit, split_extension
 from ariacluster.domain.file_selection import padding_of
 from ariacluster.domain.metalink import read_metalink, rewrite
 from ariacluster.domain.task import MAX_DOCUMENT
@@ -36,8 +35,8 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of padding among the selected files."""
     padding_seeds: Mapping[int, int] = {}
     """Sizes of the padding files, if the torrent has web seeds."""
-    short_paths: Mapping[int, str] = {}
-    """Replacements for paths that are too long for file systems."""
+    new_paths: Mapping[int, str] = {}
+    """Replacements for paths that have been cleaned, or are too long for file systems."""
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
@@ -59,17 +58,17 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
         padding=padding,
         padding_size=size,
         padding_seeds={number: torrent.files[number - 1].length for number in padding if torrent.web_seeds},
-        short_paths=_short_paths(torrent),
+        new_paths=_new_paths(torrent),
     )
 
 
-def _short_paths(torrent: Torrent) -> dict[int, str]:
+def _new_paths(torrent: Torrent) -> dict[int, str]:
     folder = "" if torrent.single else f"{torrent.name}/"
     short_folder = _shorten_path(folder)
     return {
         number: short
         for number, file in enumerate(torrent.files, 1)
-        if (short := short_folder + _shorten_path(file.path)) != folder + file.path
+        if (short := short_folder + _shorten_path(file.path)) != folder + file.path or file.renamed
     }
 
 
@@ -82,7 +81,7 @@ def _shorten(name: str) -> str:
     if fit(name) == name:
         return name
     mark = f"~{zlib.crc32(name.encode()):08x}"
-    stem, extension = splitext(fit(name, MAX_PARTIAL_NAME_BYTES - len(mark)))
+    stem, extension = split_extension(fit(name, MAX_PARTIAL_NAME_BYTES - len(mark)))
     return stem + mark + extension
 
 

@@ -121,8 +121,9 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.hide_cookies and not has_cookie_header(headers):
         headers.append("Cookie: _=1" if job.avoid_empty_header or job.is_retry else "Cookie:")  # replaces aria2's own
     options |= {"gid": job.gid, "dir": str(job.folder), "header": headers}
-    if job.document and job.document.short_paths:
-        options["index-out"] = [f"{number}={path}" for number, path in job.document.short_paths.items()]
+    if job.document and job.document.new_paths:
+        # aria2 strips spaces from the value, so without the dot, a folder called " .." would lead outside.
+        options["index-out"] = [f"{number}=./{path}" for number, path in job.document.new_paths.items()]
     if name := job.out or unusable_name(job):
         options["out"] = _staging_name(name)
     if job.save_metalink:

@@ -74,10 +74,28 @@ def test_unusual_names_are_read_as_by_aria2(name: str) -> None:
     assert file.path == name
 
 
-@pytest.mark.parametrize("path", [["Icon\r"], ["a", "b\nc"], ["a\0b"]])
+@pytest.mark.parametrize("path", [["Icon\r"], ["a", "b\nc"], ["a\tb"]])
 def test_control_character_is_refused_with_the_name_of_the_file(path: list[str]) -> None:
     text = refused(torrent(length=None, files=[{"length": 8, "path": path}]))
     assert repr("/".join(path)) in text and "control character" in text
+
+
+@pytest.mark.parametrize(
+    ("paths", "cleaned"),
+    [
+        ([["a\0b"], ["\x1b\r"], ["\x7f"]], ["a_b", "__", "_"]),
+        ([["/etc", "/a"], ["b", "", "c"], ["d/", "e"]], ["etc/a", "b/c", "d/e"]),
+        ([["../a/./\x01"]], ["a/_"]),
+        ([[b"caf\xe9"], [b"caf\xe8"], [b"../\xff"]], ["caf%E9", "caf%E8", "..%2F%FF"]),
+        ([["a.txt"], ["/a.txt"], ["a.1.txt"]], ["a.txt", "a.1.txt", "a.1.2.txt"]),
+        ([["a"], ["a", "b"]], ["a.1", "a/b"]),
+        ([["a_"], ["a\x01 "]], ["a_", "a_ .1"]),
+        ([[".pad", "1"], [".pad", "1"]], [".pad/1", ".pad/1"]),
+    ],
+)
+def test_paths_that_aria2_can_load_are_cleaned(paths: list[Bencodable], cleaned: list[str]) -> None:
+    files: list[Bencodable] = [{"length": 0, "path": path} for path in paths]
+    assert [file.path for file in read_torrent(torrent(files=files, pieces=b"")).files] == cleaned
 
 
 def test_padding_does_not_count(tmp_path: Path) -> None:
