@@ -68,6 +68,8 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         # torrents and Metalinks
         "--follow-torrent=false",  # `linked_documents` does it: aria2 computes a wrong info hash for hybrids (version 1 and 2)
         "--bt-save-metadata=true",
+        # A player needs these first. Setting it only for a reader would restart the torrent, which loses its peers.
+        "--bt-prioritize-piece=head=6M,tail=2M",
         "--pause-metadata=true",  # until padding is deselected, see `linked_documents`
         "--follow-metalink=mem",
         "--seed-time=0",

@@ -78,7 +78,7 @@ class FileSender:
         """Return the first bytes of the range, at least one."""
         content = await self._open(part, BLOCK_BYTES)
         with closing(content.file):
-            available = await content.wait_for(part.offset) if content.wait_for else content.length
+            available = await content.running.wait_for(part.offset) if content.running else content.length
             length = await self._throttle.take(min(part.length, available - part.offset))
             return await content.file.read(part.offset, length)
 
@@ -86,7 +86,7 @@ class FileSender:
         """Return the SHA-256 of a range of a completed file in hex."""
         content = await self._open(part, VERIFIED_BYTES)
         with closing(content.file):
-            if content.wait_for is not None:
+            if content.running:
                 raise NotReady("peer.unfinished")
             return await content.file.digest("sha256", part.offset, part.length)
 

@@ -1,7 +1,6 @@
 """Files of tasks: which node has them, and reading those on this node."""
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import NamedTuple, TypeVar
 
@@ -13,20 +12,16 @@ from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesR
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
+from ariacluster_node.files.running_files import WITH_FILES, RunningFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import FileToZip, zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.file_locations import holders_of, locations_of, result_at, sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import PublishedFile
-from ariacluster_node.storage.published_files import BLOCK_BYTES, LocalFile, PublishedFiles
+from ariacluster_node.storage.published_files import LocalFile, PublishedFiles
 from ariacluster_node.system.response_budget import fitting
 
 T = TypeVar("T")
-
-WITH_FILES = (TaskState.DOWNLOADING, TaskState.COMPLETED)
-
-POLL_INTERVAL_S = 0.5
-"""Seconds between progress checks of a running download, while a reader waits for it."""
 
 
 class FileContent(NamedTuple):
@@ -37,22 +32,14 @@ class FileContent(NamedTuple):
     modified: int
     etag: str
     file: LocalFile
-    wait_for: Callable[[int], Awaitable[int]] | None = None
-    """Wait until the byte at this offset is there; return how many bytes from the start are. None: all of them."""
+    running: RunningFile | None = None
+    """None if the download is completed."""
     is_changed: bool = False
     """Whether somebody has changed the file since its download."""
 
-    async def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
+    def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
         """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read, or will not be downloaded here."""
-        available = stop if self.wait_for is None else 0
-        while start < stop:
-            if start >= available and self.wait_for is not None:
-                available = await self.wait_for(start)
-            data = await self.file.read(start, min(BLOCK_BYTES, available - start, stop - start))
-            if not data:
-                raise Unavailable("file_error.shorter", name=self.name)
-            start += len(data)
-            yield data
+        return self.running.read(start, stop) if self.running else read_blocks(self.file, self.name, start, stop)
 
 
 class ArchiveContent(NamedTuple):
@@ -146,16 +133,14 @@ class TaskFiles:
                 etag = f"{file.length:x}-{file.modified:x}"
             name, changed = published.path.rsplit("/", 1)[-1], not file.is_unchanged(published)
             return FileContent(name, file.length, file.modified, f'"{etag}"', file, is_changed=changed)
-        entry = _numbered(task, await self._local_files(task), index)
+        detail = await self._downloader.detail(task.id)
+        entry = _numbered(task, _selected_files(detail) if detail else [], index)
         name = entry.path.rsplit("/", 1)[-1]
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
-        file = await self._published_files.open_partial(task.id, entry.name)
-
-        async def wait_for(offset: int) -> int:
-            return await self._wait_for(task, entry, offset)
-
-        return FileContent(name, entry.length, 0, f'"{etag}"', file, wait_for)
+        file = await self._published_files.open_partial(task.id, entry.path)
+        running = RunningFile(self._replica, self._downloader, task, entry, file)
+        return FileContent(name, entry.length, 0, f'"{etag}"', file, running)
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
@@ -219,22 +204,6 @@ class TaskFiles:
             files=fitting(files),
         )
 
-    async def _wait_for(self, task: Task, file: TaskFileResource, offset: int) -> int:
-        while True:
-            current = self._replica.state.tasks.get(task.id)
-            if current is None or current.attempt != task.attempt or current.state not in WITH_FILES:
-                raise Unavailable("file_error.stopped", name=file.name)
-            if current.state is TaskState.COMPLETED:
-                if self._replica.node_id not in (current.node, current.delete_on):  # another node was faster
-                    raise Unavailable("file_error.stopped", name=file.name)
-                return file.length
-            # There is no detail while the worker publishes the files.
-            detail = await self._downloader.detail(task.id)
-            for running in _running_files(task, detail) if detail else ():
-                if running.path == file.path and running.available > offset:
-                    return running.available
-            await asyncio.sleep(POLL_INTERVAL_S)
-
     def _address_of(self, node: str) -> str:
         if (member := self._replica.state.members.get(node)) is None:
             raise self._unreachable(node)
@@ -262,18 +231,15 @@ def _file(task: Task, index: int, path: str, length: int, available: int) -> Tas
     return TaskFileResource(index=index, path=path, name=path.removeprefix(folder), length=length, available=available)
 
 
-def _running_files(task: Task, detail: Detail) -> list[TaskFileResource]:
+def _selected_files(detail: Detail) -> list[DetailFile]:
     """Return the selected files of a running download, in the order that they have once they are published."""
     files = [file for file in detail.files if file.selected and not file.path.startswith("[METADATA]")]
-    files.sort(key=lambda file: file.path.split("/"))
-    pieces = f"{int(detail.pieces or '0', 16):0{4 * len(detail.pieces)}b}"[: detail.piece_count]
+    return sorted(files, key=lambda file: file.path.split("/"))
 
-    def available(file: DetailFile) -> int:
-        """Return the bytes from the start of the file up to the first missing piece."""
-        if not pieces or not detail.piece_length:
-            return 0
-        missing = pieces.find("0", file.offset // detail.piece_length)
-        return file.length if missing < 0 else max(0, min(file.length, missing * detail.piece_length - file.offset))
 
-    folder = f"{task.spec.dir}/" if task.spec.dir else ""
-    return [_file(task, index, folder + f.path, f.length, available(f)) for index, f in enumerate(files, 1)]
+def _running_files(task: Task, detail: Detail) -> list[TaskFileResource]:
+    folder, pieces = f"{task.spec.dir}/" if task.spec.dir else "", pieces_of(detail)
+    return [
+        _file(task, index, folder + file.path, file.length, next_gap(pieces, detail.piece_length, file))
+        for index, file in enumerate(_selected_files(detail), 1)
+    ]

@@ -3,6 +3,7 @@
 `/bytes/SIZE/NAME` serves SIZE bytes. Query options:
 
     rate=N          bytes per second and connection (`Origin.throttle` overrides it while it serves)
+    link=N          bytes per second for all responses of the path together
     ranges=0        no Accept-Ranges, Range ignored
     fail=S&times=K  status S for the first K requests, for all without `times`
     delay=S         seconds before the response
@@ -86,6 +87,7 @@ class Origin:
         self._replacements: dict[str, bytes] = {}
         self._expired: dict[str, str | None] = {}
         self._rates: dict[str, int | None] = {}
+        self._link_free_at: defaultdict[str, float] = defaultdict(float)
         self._failed: Counter[str] = Counter()
         self._used: Counter[str] = Counter()
         self._etags = count()
@@ -242,6 +244,10 @@ class Origin:
                 take = min(stop, cut) - start
                 if rate is not None:
                     take = min(take, max(1, int(rate * _TICK_S)))
+                if "link" in query:
+                    take, now = min(take, _CHUNK // 4), asyncio.get_running_loop().time()
+                    self._link_free_at[path] = max(self._link_free_at[path], now - _TICK_S) + take / int(query["link"])
+                    await asyncio.sleep(self._link_free_at[path] - now)
                 for chunk in self._part(path, start, start + min(take, _CHUNK)):
                     await response.write(chunk)
                     self.served[path] += len(chunk)

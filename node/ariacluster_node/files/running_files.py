@@ -1,0 +1,85 @@
+"""Read a file while aria2 downloads it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.published_files import BLOCK_BYTES, LocalFile
+
+WITH_FILES = (TaskState.DOWNLOADING, TaskState.COMPLETED)
+
+POLL_INTERVAL_S = 0.5
+"""Seconds between progress checks of a running download, while a reader waits for it."""
+
+
+class RunningFile:
+    """The file `entry` of one attempt of `task`, open as `file`. Methods raise `Unavailable` once that attempt has ended
+    without completing the task: the next one may get another version."""
+
+    def __init__(
+        self, replica: Replica, downloader: Downloader, task: Task, entry: DetailFile, file: LocalFile
+    ) -> None:
+        self._replica = replica
+        self._downloader = downloader
+        self._task = task
+        self._entry = entry
+        self._file = file
+
+    async def wait_for(self, offset: int) -> int:
+        """Wait until the byte at `offset` is on the disk, without steering. Return the offset of the next gap."""
+        while (gap := await self._next_gap(offset)) <= offset:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_INTERVAL_S)
+        return gap
+
+    async def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
+        """Yield the bytes from `start` to `stop`."""
+        while start < stop:
+            async for block in read_blocks(self._file, self._entry.path, start, min(stop, await self.wait_for(start))):
+                # The next attempt may have emptied the file while the reader paused.
+                if self._replica.state.tasks.get(self._task.id, self._task).attempt != self._task.attempt:
+                    raise self._stopped()
+                start += len(block)
+                yield block
+
+    async def _next_gap(self, offset: int) -> int:
+        # There is no detail while the worker publishes the files.
+        detail = await self._downloader.detail(self._task.id)
+        task = self._replica.state.tasks.get(self._task.id)
+        if task is None or task.attempt != self._task.attempt or task.state not in WITH_FILES:
+            raise self._stopped()
+        if task.state is TaskState.COMPLETED:
+            if self._replica.node_id not in (task.node, task.delete_on):  # another node was faster
+                raise self._stopped()
+            return self._entry.length
+        if detail is None or all(file.path != self._entry.path for file in detail.files):
+            return offset
+        return next_gap(pieces_of(detail), detail.piece_length, self._entry, offset)
+
+    def _stopped(self) -> Unavailable:
+        return Unavailable("file_error.stopped", name=self._entry.path)
+
+
+async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncIterator[bytes]:
+    """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read."""
+    while start < stop:
+        block = await file.read(start, min(BLOCK_BYTES, stop - start))
+        if not block:
+            raise Unavailable("file_error.shorter", name=name)
+        start += len(block)
+        yield block
+
+
+def pieces_of(detail: Detail) -> str:
+    """Return a 1 for each piece that is on the disk and a 0 for the others."""
+    return f"{int(detail.pieces or '0', 16):0{4 * len(detail.pieces)}b}"[: detail.piece_count]
+
+
+def next_gap(pieces: str, piece_length: int, file: DetailFile, offset: int = 0) -> int:
+    """Return the offset of the file's first missing byte from `offset` on, or its length."""
+    if not pieces or not piece_length:
+        return offset
+    missing = pieces.find("0", (file.offset + offset) // piece_length)
+    return file.length if missing < 0 else max(offset, min(file.length, missing * piece_length - file.offset))
