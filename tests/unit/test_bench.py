@@ -8,9 +8,11 @@ import msgspec
 import psutil
 import pytest
 
+from tests.bench.downloads import speed, testbed
 from tests.bench.raft.load import Load, measured, quantile
 from tests.bench.raft.run import run
 from tests.bench.raft.sizes import SUBJECTS, Sizes
+from tests.support import nodes
 
 TINY = Sizes(
     name="tiny",
@@ -96,3 +98,11 @@ def test_batch_counts_as_its_commands() -> None:
     known = measured([0.001, 0.002], 0.5, Load(name="batches", window=1, batch=20), failed=1)
     assert (known.commands, known.per_second, known.failed) == (40, 80.0, 1)
     assert (known.p50_ms, known.p99_ms) == (1.0, 2.0)
+
+
+@pytest.mark.slow
+async def test_signed_link_is_compared_with_plain_aria2c() -> None:
+    async with testbed.testbed(nodes.PROGRAM) as bed:
+        lines = await speed.redirect(bed, "signed", 100_000, 1)
+    assert [line.ratio > 0 for line in lines if line.ratio is not None] == [True] * 3
+    assert psutil.Process().children() == []

@@ -34,7 +34,7 @@ def measure(tasks: int, progress: Callable[[str], None]) -> list[Line]:
         begun = time.perf_counter()
         assert not decide(state, views, NOW, node_timeout=NODE_TIMEOUT)
         idle.append((time.perf_counter() - begun) * 1000)
-    part = f"(d) decide, {NODES} nodes, {tasks:,} tasks"
+    part = f"(c) decide, {NODES} nodes, {tasks:,} tasks"
     return [
         Line(part=part, what=f"{MAX_COMMANDS} assignments", ours=quantile(busy, 0.5), unit="ms"),
         Line(part=part, what="nothing to do, every slot taken", ours=quantile(idle, 0.5), unit="ms"),

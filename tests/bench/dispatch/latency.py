@@ -55,7 +55,7 @@ async def measure(samples: int, progress: Callable[[str], None]) -> list[Line]:
                     await asyncio.sleep(0.05)
     finally:
         await origin.shut()
-    part = "(c) submit → aria2 asks, 3 nodes"
+    part = "(b) submit → aria2 asks, 3 nodes"
     return [
         Line(part=part, what=f"p{100 * share:.0f}", ours=quantile(took, share), unit="ms", aim=f"{aim:.0f} ms")
         for share, aim in AIMS.items()

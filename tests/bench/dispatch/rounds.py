@@ -26,5 +26,7 @@ async def completed(session: aiohttp.ClientSession, wanted: int) -> bool:
     """Return whether this many tasks are completed. None may have failed."""
     async with session.get("/status") as answer:
         counts = (await answer.json())["tasks_by_status"]
-    assert not counts.get("failed"), counts
+    if counts.get("failed"):
+        async with session.get("/tasks", params={"state": "failed", "limit": 1}) as answer:
+            raise AssertionError(f"a task has failed: {(await answer.json())[0]['error_message']}")
     return bool(counts.get("completed") == wanted)

@@ -15,19 +15,20 @@ import msgspec
 import pytest
 
 from tests.support import ports, processes
+from tests.support.servers.certificates import own_certificate
 
 USER, PASSWORD = "ada", "lovelace"  # for /auth/
 RETRY_AFTER_S = 1  # sent by /busy/
 DEFAULT_SLOW = 500_000  # default bytes/s per connection at /slow/
 
-Place = Literal["files", "noranges", "slow", "auth", "busy", "secret", "gone"]
+Place = Literal["files", "noranges", "slow", "auth", "busy", "secret", "gone", "signed", "signed-always"]
 
 _CONF = r"""
 daemon off;
 master_process off;
 pid "{work}/nginx.pid";
 error_log "{work}/error.log" info;
-events {{ worker_connections 1024; }}
+events {{ worker_connections 4096; }}
 http {{
     client_body_temp_path "{work}/tmp-body";
     proxy_temp_path "{work}/tmp-proxy";
@@ -40,9 +41,14 @@ http {{
     log_format served "$status $body_bytes_sent $http_range|$request_uri";
     access_log "{work}/access.log" served;
     map $arg_rate $rate {{ default {slow}; "~^[0-9]+$" $arg_rate; }}
+    # A signed address is valid only for the range that was asked for. /signed/ allows all ranges if there was none, as
+    # Hugging Face does.
+    map $http_range $signature {{ "" any; default $http_range; }}
+    map "$arg_range|$http_range" $is_forged {{ "~^any\|" 0; "~^(.*)\|\1$" 0; default 1; }}
     server {{
         # A small send buffer: what a cut connection had not yet taken is hardly counted as sent.
         listen 127.0.0.1:{port} sndbuf=128k;
+        {tls}
         location /files/ {{ alias "{served}/"; }}
         location /noranges/ {{ alias "{served}/"; max_ranges 0; }}
         location /slow/ {{ alias "{served}/"; limit_rate $rate; }}
@@ -50,8 +56,21 @@ http {{
         location /busy/ {{ add_header Retry-After {retry_after} always; return 503; }}
         location /secret/ {{ return 403; }}
         location /gone/ {{ return 410; }}
+        location ~ ^/signed/(?<file>.*) {{
+            return 302 $scheme://127.0.0.1:$server_port/cdn/$file?rate=$rate&range=$signature;
+        }}
+        location ~ ^/signed-always/(?<file>.*) {{
+            return 302 $scheme://127.0.0.1:$server_port/cdn/$file?rate=$rate&range=$http_range;
+        }}
+        location /cdn/ {{ alias "{served}/"; limit_rate $rate; if ($is_forged) {{ return 403; }} }}
     }}
 }}
+"""
+_TLS = """
+        listen 127.0.0.1:{port} ssl;
+        ssl_protocols TLSv1.2 TLSv1.3;
+        ssl_certificate "{work}/server.pem";
+        ssl_certificate_key "{work}/server.key";
 """
 _LINE = re.compile(r"(?P<status>\d{3}) (?P<sent>\d+) (?P<range>[^|]*)\|(?P<target>.*)")
 
@@ -66,10 +85,15 @@ class Hit(msgspec.Struct, frozen=True):
 
 
 class Nginx:
-    """One server on one port, created by `origin`. Use `stop` and `start` to simulate an outage."""
+    """One server, created by `origin`. Use `stop` and `start` to simulate an outage.
 
-    def __init__(self, served: Path, work: Path) -> None:
+    With `tls`, its links are HTTPS links to localhost, and clients must trust the file `certificate`.
+    """
+
+    def __init__(self, served: Path, work: Path, *, tls: bool = False) -> None:
         self.port = ports.free_port()
+        self.certificate = work / "server.pem"
+        self._tls_port = ports.free_port() if tls else None
         self.served = served
         self._work = work
         self._process: processes.Process | None = None
@@ -81,9 +105,10 @@ class Nginx:
         return self._process
 
     def url(self, name: str, place: Place = "files", *, rate: int | None = None) -> str:
-        """Return the URL of `name` in the served folder. `rate` is in bytes/s per connection and applies to /slow/ only."""
-        assert rate is None or place == "slow", "only /slow/ has a rate"
-        return f"http://127.0.0.1:{self.port}/{place}/{quote(name)}" + (f"?rate={rate}" if rate is not None else "")
+        """Return the URL of `name` in the served folder. `rate` is in bytes/s per connection, for /slow/ and signed links."""
+        assert rate is None or place in ("slow", "signed", "signed-always"), f"/{place}/ has no rate"
+        server = f"https://localhost:{self._tls_port}" if self._tls_port else f"http://127.0.0.1:{self.port}"
+        return f"{server}/{place}/{quote(name)}" + (f"?rate={rate}" if rate is not None else "")
 
     async def start(self) -> None:
         """Start the server and wait until it responds."""
@@ -124,17 +149,25 @@ class Nginx:
     def _write_conf(self) -> None:
         self._work.mkdir(parents=True, exist_ok=True)
         (self._work / "passwords").write_text(f"{USER}:{{PLAIN}}{PASSWORD}\n")
+        if self._tls_port and not self.certificate.exists():
+            own_certificate(self.certificate, "localhost")
+        tls = _TLS.format(work=self._work, port=self._tls_port) if self._tls_port else ""
         (self._work / "nginx.conf").write_text(
             _CONF.format(
-                work=self._work, served=self.served, port=self.port, slow=DEFAULT_SLOW, retry_after=RETRY_AFTER_S
+                work=self._work,
+                served=self.served,
+                port=self.port,
+                slow=DEFAULT_SLOW,
+                retry_after=RETRY_AFTER_S,
+                tls=tls,
             )
         )
 
 
 @asynccontextmanager
-async def origin(served: Path, work: Path) -> AsyncIterator[Nginx]:
+async def origin(served: Path, work: Path, *, tls: bool = False) -> AsyncIterator[Nginx]:
     """Serve the folder `served`, with configuration and logs in `work`. Skips the test if nginx is missing."""
-    server = Nginx(served, work)
+    server = Nginx(served, work, tls=tls)
     try:
         await server.start()
         yield server
