@@ -67,14 +67,14 @@ DIGEST = pattern(
     "expected.digest",
 )
 PROXY = pattern(
-    r"|(https?://|ftp://)?([^/]*@)?(\[[0-9a-fA-F:.]+\]|[^/:@\[\]]+)(:[0-9]{1,5})?/?",
+    r"|((https?|ftp|socks(4a?|5h?)?)://)?([^/]*@)?(\[[0-9a-fA-F:.]+\]|[^/:@\[\]]+)(:[0-9]{1,5})?/?",
     "expected.proxy",
 )
 SECONDS = number(1, 600)
 
 
 def is_proxy(text: str) -> bool:
-    """Return whether aria2 accepts this proxy."""
+    """Return whether the text is the address of a proxy."""
     try:
         return bool(PROXY.normalize(text))
     except ValueError:
@@ -100,7 +100,13 @@ TEXTS = (
     "metalink-location", "metalink-os", "metalink-version", "no-proxy", "out", "referer", "user-agent",
 )  # fmt: skip
 
+KEEP_PAGE, TRUSTED_HOSTS = "keep-page", "trusted-hosts"
+"""Options of the node that aria2 doesn't have: keep a file that looks like an error page, and further hosts that get the
+task's login."""
+
 DOWNLOAD_OPTIONS: dict[str, OptionValue] = {
+    KEEP_PAGE: FLAG,
+    TRUSTED_HOSTS: pattern(r"((\[[0-9a-fA-F:.]+\]|[A-Za-z0-9.-]+)(:[0-9]{1,5})?(, ?|$))*", "expected.hosts"),
     **dict.fromkeys(FLAGS, FLAG),
     **dict.fromkeys(TEXTS, TEXT),
     **dict.fromkeys(("all-proxy", "ftp-proxy", "http-proxy", "https-proxy"), PROXY),
@@ -174,7 +180,7 @@ ALLOWED = frozenset(
         "conditional-get", "content-disposition-default-utf8", "enable-http-keep-alive",
         "enable-http-pipelining", "ftp-passwd", "ftp-pasv", "ftp-reuse-connection", "ftp-type", "ftp-user", "header",
         "http-accept-gzip", "http-auth-challenge", "http-no-cache", "http-passwd", "http-user", "no-want-digest-header",
-        "referer", "remote-time", "ssh-host-key-md", "use-head", "user-agent",
+        "referer", "remote-time", "ssh-host-key-md", "use-head", "user-agent", KEEP_PAGE, TRUSTED_HOSTS,
         # proxies
         "all-proxy", "all-proxy-passwd", "all-proxy-user", "ftp-proxy", "ftp-proxy-passwd", "ftp-proxy-user",
         "http-proxy", "http-proxy-passwd", "http-proxy-user", "https-proxy", "https-proxy-passwd", "https-proxy-user",

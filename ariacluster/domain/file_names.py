@@ -10,7 +10,8 @@ from itertools import count
 from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.url_parser import lower
+from ariacluster.domain.file_types import SCRIPTS, is_binary
+from ariacluster.domain.url_parser import decoded, lower, split
 
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
@@ -26,6 +27,9 @@ MAX_PATH_DEPTH = 100
 
 STAGING = ".ariacluster"
 """The folder below the download folder that belongs to the cluster; on the same disk, so that publishing is a rename."""
+
+DEFAULT_NAME = "index.html"
+"""aria2's name for the file of a link without one."""
 
 MAX_HEADER_BYTES = 8_192
 """The part of a header that is read. Python takes quadratic time for encoded words and for some character sets."""
@@ -55,6 +59,7 @@ _EXTENSION = re.compile(
 )
 """The end of a name by which programs recognize a file, or find the other volumes of an archive."""
 
+_HASH = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16}")
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
@@ -87,6 +92,25 @@ def name_from_header(header: bytes) -> str:
         return name
     parts = [part for number in range(len(fields) + 1) if (part := _continuation(fields, number)) is not None]
     return to_file_name("".join(parts)) or to_file_name(_plain(fields.get("filename", fields.get("name", ""))))
+
+
+def name_after_redirect(link: str, target: str) -> str:
+    """Choose between the name in a link and the one in the address that it redirects to, which is often only a hash."""
+    name, other = (to_file_name(decoded(split(url).path.rpartition("/")[2])) for url in (link, target))
+    if is_binary(other) and not is_binary(name) and not _HASH.search(other):
+        return other  # the link ends in a version number or the name of a page
+    return other if not name or (_has_type(other) and not _has_type(name)) else name
+
+
+def _has_type(name: str) -> bool:
+    found = re.search(r".\.([^\W_]{1,16})$", name)
+    return found is not None and lower(found[1]) not in SCRIPTS
+
+
+def staging_name(name: str) -> str:
+    """Return a name that leaves room for the control file's, and that can't be taken for one of aria2's own files."""
+    is_reserved = name.endswith(".aria2") or name.startswith("[METADATA]")
+    return fit(f"_{name}_" if is_reserved else name, MAX_PARTIAL_NAME_BYTES)
 
 
 def to_file_name(text: str) -> str:

@@ -1,5 +1,7 @@
 """Tell the type of a file or download by its extension."""
 
+import re
+
 from ariacluster.domain.task import Task
 
 _EXTENSIONS = {
@@ -23,9 +25,26 @@ BINARY = frozenset(
         "ogv", "onnx", "opus", "ova", "parquet", "pdf", "pkg", "png", "ppt", "pptx", "qcow2", "rar", "rpm", "safetensors",
         "sqlite", "tar", "tbz2", "tgz", "tif", "tiff", "txz", "vdi", "vhd", "vhdx", "vmdk", "wav", "webm", "webp", "whl",
         "wma", "wmv", "xls", "xlsx", "xz", "zip", "zst",
+        *_EXTENSIONS["model"].split(), "h5", "npy", "npz", "pkl",
     }
 )  # fmt: skip
 """File extensions whose content never starts like a web page."""
+
+
+SCRIPTS = frozenset({"action", "ashx", "asp", "aspx", "cfm", "cgi", "do", "jsp", "php", "php5", "pl"})
+"""Extensions of server-side scripts, which say nothing about the file that they send."""
+
+_EXTENSION = re.compile(r".\.([a-z][a-z0-9]{0,11}|[0-9][a-z][a-z0-9]?|0[0-9]{2})$")
+
+
+def extension_of(name: str) -> str:
+    """Return the last extension in lower case; empty if the name has none, or ends in a version number."""
+    found = _EXTENSION.search(name[-20:].lower())
+    return found[1] if found else ""
+
+
+def is_compressed(name: str) -> bool:
+    return extension_of(name) in ("gz", "svgz", "tgz")
 
 
 def is_binary(name: str) -> bool:

@@ -5,7 +5,7 @@ tenths of a second: call this in a thread.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import PurePosixPath
 from typing import NamedTuple, NoReturn
 from xml.parsers import expat
@@ -98,6 +98,20 @@ def rewrite(data: bytes, rename: Callable[[str], str]) -> bytes:
     root = ElementTree.fromstring(data)
     for file in root.iterfind(".//{*}file[@name]"):
         file.set("name", rename(file.attrib["name"]))
+    return ElementTree.tostring(root, encoding="unicode").encode()
+
+
+def with_links(data: bytes, links_for: Callable[[MetalinkFile], Mapping[str, str]]) -> bytes:
+    """Return a Metalink in which each file has other links: `links_for` maps the old ones to them. Raises `InvalidInput`."""
+    from xml.etree import ElementTree
+
+    files = read_metalink(data).files
+    root = ElementTree.fromstring(data)
+    elements = (element for element in root.iter() if element.tag in (f"{{{V3}}}file", f"{{{V4}}}file"))
+    for file, element in zip(files, elements, strict=False):
+        links = links_for(file)
+        for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
+            link.text = links.get((link.text or "").strip(), link.text)
     return ElementTree.tostring(root, encoding="unicode").encode()
 
 

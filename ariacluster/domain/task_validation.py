@@ -42,7 +42,9 @@ MAX_AHEAD_MS = 10 * 366 * 86_400_000
 LAST_MS = 4_102_444_800_000
 """The year 2100, used as the current time if the caller has no clock."""
 
-DOCUMENTS = (".torrent", ".metalink", ".meta4")
+METALINKS = (".metalink", ".meta4")
+
+DOCUMENTS = (".torrent", *METALINKS)
 """File name extensions of torrents and Metalinks, which list the files to download."""
 
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}

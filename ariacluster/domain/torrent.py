@@ -5,6 +5,7 @@ The largest accepted torrent takes a tenth of a second: call this in a thread.
 
 import hashlib
 import re
+from collections.abc import Callable
 from itertools import count
 from typing import NamedTuple, TypeAlias
 from urllib.parse import quote
@@ -162,6 +163,23 @@ def _trackers(top: dict[bytes, Value]) -> tuple[tuple[str, ...], ...]:
     return tuple(tier for tier in found if tier)
 
 
+def with_links(data: bytes, change: Callable[[str], str]) -> bytes:
+    """Return the torrent with other links to trackers and web seeds. Its info hash stays the same. Raises `InvalidInput`."""
+
+    def changed(value: Value) -> bytes:
+        if isinstance(value, list):
+            return b"l%be" % b"".join(map(changed, value))
+        return _encode_string(
+            change(value.decode(errors="replace").strip()).encode() if isinstance(value, bytes) else b""
+        )
+
+    reader = Bencode(data)
+    if not isinstance(top := reader.read(), dict):
+        raise _invalid("torrent.no_info")
+    links = {key: changed(top[key]) for key in (b"announce", b"announce-list", b"url-list") if key in top}
+    return _encode_dictionary({key: data[span] for key, span in reader.spans.items()} | links)
+
+
 def add_web_seeds(data: bytes, urls: list[str]) -> bytes:
     """Return the torrent with more web seeds (BEP 19). Its info hash stays the same. Raises `InvalidInput`."""
     reader = Bencode(data)
@@ -170,6 +188,11 @@ def add_web_seeds(data: bytes, urls: list[str]) -> bytes:
     known = values.get(b"url-list", b"le")
     added = b"".join(_encode_string(url.encode()) for url in urls)
     values[b"url-list"] = b"l%b%be" % (known[1:-1] if known.startswith(b"l") else known, added)
+    return _encode_dictionary(values)
+
+
+def _encode_dictionary(values: dict[bytes, bytes]) -> bytes:
+    """Join values that are already encoded."""
     return b"d%be" % b"".join(_encode_string(key) + value for key, value in sorted(values.items()))
 
 

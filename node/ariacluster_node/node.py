@@ -22,16 +22,17 @@ from ariacluster_node.api import client_limits
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader, NoDownloader
-from ariacluster_node.aria2.egress_proxy import EgressProxy, node_proxies
 from ariacluster_node.aria2.interface import Downloader
-from ariacluster_node.aria2.origin_probe import HttpOriginProbe, tls_verification
-from ariacluster_node.aria2.resolver import Resolver
 from ariacluster_node.aria2_rpc import secret as rpc_secret
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.discovery import ZeroconfDiscovery
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.events.webhooks_and_apprise import AppriseSender
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_probe import HttpOriginProbe
+from ariacluster_node.gateway.proxies import ProxySettings
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.download_folder import SAVED_FILE
@@ -74,7 +75,7 @@ class Node:
         await self._open_download_folder()
         self._open_sockets()
         await self._start_downloader()
-        await self._start_http_clients()
+        await self._start_peer_client()
         self._create_services()
         await self._start_api()
         await self._start_discovery()
@@ -160,30 +161,24 @@ class Node:
 
     async def _start_downloader(self) -> None:
         settings = self._settings
-        self._resolver = Resolver()
-        self._egress_proxy = EgressProxy(
-            self._resolver.addresses, allow_local=settings.allow_local, proxies=node_proxies(settings.proxy, os.environ)
+        self._network = Network(
+            Resolver().addresses,
+            allow_local=settings.allow_local,
+            proxies=ProxySettings(settings.proxy, os.environ),
+            ca_file=settings.ca_file,
+            check_certificate=settings.check_certificate,
         )
+        self._cleanup.push_async_callback(self._network.close)
         self._downloader: Downloader = NoDownloader()
         if not settings.witness:
+            flags = Aria2Flags(slots=settings.slots, dht=settings.dht, lpd=settings.dht)
             self._downloader = Aria2Downloader(
-                settings.data_folder,
-                flags=Aria2Flags(
-                    slots=settings.slots,
-                    dht=settings.dht,
-                    lpd=settings.dht,
-                    proxy=settings.proxy,
-                    ca_file=settings.ca_file,
-                    check_certificate=settings.check_certificate,
-                ),
-                aria2c=settings.aria2c_path,
-                egress=self._egress_proxy,
-                clock=self._clock,
+                settings.data_folder, self._network, flags=flags, aria2c=settings.aria2c_path, clock=self._clock
             )
         await self._downloader.start()
         self._cleanup.push_async_callback(self._downloader.stop)
 
-    async def _start_http_clients(self) -> None:
+    async def _start_peer_client(self) -> None:
         settings = self._settings
         for port in (settings.port, settings.consensus_port):
             self._cleanup.enter_context(local_nodes.marked(settings.cluster, port))
@@ -194,17 +189,8 @@ class Node:
             partial(local_nodes.is_marked, settings.cluster),
         )
         self._peer_client = HttpPeerClient(self._peer_addresses)
-        self._origin_probe = HttpOriginProbe(
-            self._clock,
-            self._resolver,
-            allow_local=settings.allow_local,
-            tls=tls_verification(settings.ca_file) if settings.check_certificate else False,
-            behind_proxy=bool(settings.proxy),
-            proxies_for=self._egress_proxy.proxies_for,
-        )
-        for client in (self._peer_client, self._origin_probe):
-            await client.start()
-            self._cleanup.push_async_callback(client.stop)
+        await self._peer_client.start()
+        self._cleanup.push_async_callback(self._peer_client.stop)
 
     def _create_member(self) -> Member:
         """Return this node as the cluster's state describes it."""
@@ -229,7 +215,6 @@ class Node:
 
     def _create_services(self) -> None:
         settings = self._settings
-        has_proxy = any(value for key, value in node_proxies(settings.proxy, os.environ).items() if key != "no-proxy")
         find_address = partial(asyncio.to_thread, local_address, settings.bind)
         adapters = Adapters(
             clock=self._clock,
@@ -240,13 +225,13 @@ class Node:
             peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
             discovery=ZeroconfDiscovery(settings.bind) if settings.mdns else None,
-            origin_probe=self._origin_probe,
+            origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._peer_client.key,
             create_machine=LocalMachine,
             current_address=find_address if settings.bind in ANY_ADDRESS else None,
             # A separate resolver, so that these lookups leave room for those of downloads.
-            lookup=None if has_proxy else Resolver().addresses,
+            lookup=None if self._network.proxies else Resolver().addresses,
         )
         self._wiring = Wiring(
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions

@@ -23,7 +23,6 @@ from ariacluster_node.api.metrics import Counters
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2.interface import Downloader
-from ariacluster_node.aria2.origin_probe import OriginProbe
 from ariacluster_node.aria2_rpc import routes as aria2_rpc
 from ariacluster_node.aria2_rpc.methods import Aria2Methods
 from ariacluster_node.aria2_rpc.notifications import Notifier
@@ -50,6 +49,7 @@ from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
 from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
@@ -69,13 +69,13 @@ from ariacluster_node.tasks.query import TaskIndex, TaskQuery
 from ariacluster_node.tasks.submit import Submissions
 from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.aria2_state import Aria2State
+from ariacluster_node.worker.background_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.handoff import HandoffSource, HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
 from ariacluster_node.worker.heartbeats import Heartbeats
 from ariacluster_node.worker.incidents import Incidents
-from ariacluster_node.worker.origin_checks import BackgroundChecks, DecryptingOriginProbe
 from ariacluster_node.worker.plan_execution import ActionRunner
 from ariacluster_node.worker.staging_index import StagingIndex
 from ariacluster_node.worker.usage_meter import UsageMeter

@@ -14,13 +14,14 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.messages import to_text
 from ariacluster_node.aria2.binary import locate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.aria2.process import SupervisorTimings
-from ariacluster_node.aria2.resolver import Resolver
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.processes import until
@@ -89,7 +90,7 @@ class FakeBench:
             case "quick":
                 self.downloader.complete(job.gid, SIZE)
             case "missing":
-                self.downloader.fail(job.gid, 3, "Resource not found")
+                self.downloader.fail(job.gid, 3, "origin answered with status 404.")
 
 
 class RealBench:
@@ -132,9 +133,10 @@ async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
     data, staging = tmp_path / "data", tmp_path / "staging"
     data.mkdir()
     staging.mkdir()
+    network = Network(Resolver().addresses, allow_local=True)
     downloader = Aria2Downloader(
         data,
-        egress=EgressProxy(Resolver().addresses, allow_local=True),
+        network,
         flags=Aria2Flags(slots=2, dht=False, lpd=False),
         aria2c=(await locate(environ={"PATH": BINARIES[aria2]})).path,
         timings=SupervisorTimings(check_interval=0.2, hang_timeout=2.0, first_delay=0.1),
@@ -145,6 +147,7 @@ async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
             yield RealBench(downloader, origin, staging)
         finally:
             await downloader.stop()
+            await network.close()
 
 
 @pytest.fixture(params=["fake", *(pytest.param(name, marks=pytest.mark.integration) for name in BINARIES)])
@@ -230,7 +233,8 @@ async def test_removing_an_unknown_download_does_nothing(bench: Bench) -> None:
 async def test_missing_file_fails_with_code_and_message(bench: Bench) -> None:
     await add(bench.downloader, bench.missing(A))
     failed = await in_status(bench.downloader, A, "error")
-    assert (failed.error_code, failed.error_message) == (3, "Resource not found")
+    assert failed.error_code == 3
+    assert "answered with status 404" in to_text(failed.error_message)
 
 
 async def test_gid_can_be_reused(bench: Bench) -> None:
@@ -492,6 +496,7 @@ async def test_one_connection_fills_the_gaps_that_several_have_left(aria2: str, 
     path = "/bytes/20000000/x"
     async with _real(aria2, tmp_path) as real, serving() as origin:
         job = Job(gid=A, urls=(origin.url(path, rate=50_000),), folder=tmp_path / "staging" / A)
+        job.folder.mkdir()
         await add(real.downloader, job)
         await seen(real.downloader, A, lambda now: now.connections == 8 and now.completed > 500_000, "under way")
         await add(real.downloader, msgspec.structs.replace(job, urls=(origin.url(path, etag=""),)))

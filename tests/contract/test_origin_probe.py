@@ -8,8 +8,10 @@ from typing import Protocol
 import pytest
 
 from ariacluster.domain.task import TaskSpec
-from ariacluster_node.aria2 import origin_probe
-from ariacluster_node.aria2.origin_probe import HttpOriginProbe, OriginProbe, Probe
+from ariacluster_node.gateway import origin_probe
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.origin_probe import HttpOriginProbe, OriginProbe, Probe
+from ariacluster_node.gateway.resolver import Resolver
 from tests.support import ports
 from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -54,8 +56,7 @@ class Links:
 async def fake(_: Path) -> AsyncIterator[Bench]:
     links = {name: f"http://origin/{name}" for name in ("sized", "missing", "silent", "nobody")}
     answers = {
-        links["sized"]: Probe(size=SIZE, validator='etag:"1"', status=200),
-        links["missing"]: Probe(status=404),
+        links["sized"]: Probe(size=SIZE, validator='etag:"1"'),
     }
     yield Links(FakeOriginProbe(dict(answers)), **links)
 
@@ -63,8 +64,8 @@ async def fake(_: Path) -> AsyncIterator[Bench]:
 @asynccontextmanager
 async def own(_: Path) -> AsyncIterator[Bench]:
     """The real probe against the test server."""
-    origins = HttpOriginProbe(FakeClock(), allow_local=True)
-    await origins.start()
+    network = Network(Resolver().addresses, allow_local=True)
+    origins = HttpOriginProbe(network, FakeClock())
     try:
         async with serving() as origin:
             yield Links(
@@ -75,7 +76,7 @@ async def own(_: Path) -> AsyncIterator[Bench]:
                 nobody=f"http://127.0.0.1:{ports.free_port()}/x",
             )
     finally:
-        await origins.stop()
+        await network.close()
 
 
 @asynccontextmanager
@@ -83,8 +84,8 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
     """The real probe against nginx."""
     (served := folder / "served").mkdir()
     (served / "x").write_bytes(b"\0" * SIZE)
-    origins = HttpOriginProbe(FakeClock(), allow_local=True)
-    await origins.start()
+    network = Network(Resolver().addresses, allow_local=True)
+    origins = HttpOriginProbe(network, FakeClock())
     try:
         async with nginx.origin(served, folder / "nginx") as server, serving() as other:
             yield Links(
@@ -95,7 +96,7 @@ async def before_nginx(folder: Path) -> AsyncIterator[Bench]:
                 nobody=f"http://127.0.0.1:{ports.free_port()}/x",
             )
     finally:
-        await origins.stop()
+        await network.close()
 
 
 @pytest.fixture(params=[fake, own, pytest.param(before_nginx, marks=[pytest.mark.integration, pytest.mark.slow])])
@@ -114,7 +115,7 @@ def spec(*urls: str, **fields: object) -> TaskSpec:
 async def test_probe_returns_size_and_validator(bench: Bench) -> None:
     first = await bench.origins.probe(spec(bench.sized))
     assert first is not None
-    assert (first.status, first.size) == (200, SIZE)
+    assert first.size == SIZE
     assert first.validator.startswith('etag:"')
     assert await bench.origins.probe(spec(bench.sized)) == first, "the same content gives the same result"
 
@@ -125,7 +126,7 @@ async def test_first_supported_link_is_probed(bench: Bench) -> None:
 
 
 async def test_missing_file_has_no_size(bench: Bench) -> None:
-    assert await bench.origins.probe(spec(bench.missing)) == Probe(status=404)
+    assert await bench.origins.probe(spec(bench.missing)) is None
 
 
 async def test_unresponsive_origin_gives_an_empty_result(bench: Bench) -> None:

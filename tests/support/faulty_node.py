@@ -17,7 +17,7 @@ import msgspec
 from ariacluster.domain import task_validation
 from ariacluster.domain.task import name_of
 from ariacluster_node import main, node, wiring
-from ariacluster_node.aria2 import linked_documents
+from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement, copy_transfers
 from ariacluster_node.scheduler import decisions
@@ -35,7 +35,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "validate": (task_validation, "check_before_download", lambda task_id, _: task_id),
     "plan": (reconcile, "_follow", lambda task, *_: task.id),
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
-    "correct": (Aria2Downloader, "_response_of", lambda _self, job, _: job.gid),
+    "split": (gateway_jobs, "addresses_to_split", lambda job, *_: job.gid),
     "verify": (linked_documents, "_check", lambda job: job.gid),
     "flush": (Publisher, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_prepare", lambda _self, item, _: item.id),

@@ -24,7 +24,8 @@ PARSERS = (
     *(f"ariacluster.{name}" for name in ("domain", "protocol", "units", "messages", "time_zones")),
     *(f"ariacluster_node.{name}" for name in ("state", "scheduler", "cluster.peer_messages")),
     *(f"ariacluster_node.system.{name}" for name in ("credential_detection", "peer_address_check")),
-    *(f"ariacluster_node.aria2.{name}" for name in ("document_file", "error_pages", "http_validators")),
+    "ariacluster_node.aria2.document_file",
+    *(f"ariacluster_node.gateway.{name}" for name in ("error_pages", "response_headers", "versions")),
 )
 """The modules whose functions can be called with any text, because they have no side effects."""
 

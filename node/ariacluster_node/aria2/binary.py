@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-import certifi
 import msgspec
 import structlog
 
@@ -38,11 +37,10 @@ _INSTALL = (
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """An aria2c to run. `flags` are what this build needs. `openssl`: the statically linked version, or empty."""
+    """An aria2c to run. `openssl`: the statically linked version, or empty."""
 
     path: Path
     version: str
-    flags: tuple[str, ...] = ()
     openssl: str = ""
 
     @property
@@ -92,12 +90,9 @@ async def _find_best(search_path: str) -> Program:
     packaged = await asyncio.to_thread(_packaged)
     if packaged is not None:
         try:
-            program = await _check_version(packaged, packaged=True)
+            return await _check_version(packaged, packaged=True)
         except UnusableProgram as unusable:
             rejected.append(str(unusable))
-        else:
-            # Statically linked builds look for certificates where their builder had them.
-            return msgspec.structs.replace(program, flags=(f"--ca-certificate={certifi.where()}",))
     if older:
         return older[0]
     raise StartFailed(" ".join(["No aria2 was found that this node can use.", *rejected, _INSTALL]))

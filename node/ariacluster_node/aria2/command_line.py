@@ -9,9 +9,6 @@ from ariacluster.domain.member import DEFAULT_SLOTS
 from ariacluster_node.aria2.download_options import CONNECTIONS, SPLIT
 from ariacluster_node.aria2.interface import Aria2Limits
 
-CA_BUNDLE = "ca-bundle.pem"
-"""In the data folder: aria2 reads one file of certificates, which replaces the usual ones."""
-
 BT_PORTS = "6881-6999"
 """The usual BitTorrent ports. aria2 picks a free one for its first torrent, so several nodes can share a machine."""
 
@@ -27,9 +24,6 @@ class Aria2Flags(msgspec.Struct, frozen=True, kw_only=True):
     dht: bool = True
     lpd: bool = True
     listen_port: int | None = None
-    proxy: str = ""
-    ca_file: Path | None = None
-    check_certificate: bool = True
 
 
 def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: int) -> list[str]:
@@ -39,9 +33,7 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         f"--conf-path={secret_file}",  # also keeps the user's own aria2.conf out
         "--no-netrc=true",  # tasks must not use the logins of the node's owner
         "--quiet=true",
-        "--log=-",  # see `response_log`
-        "--log-level=info",
-        "--content-disposition-default-utf8=true",
+        "--proxy-method=tunnel",  # the gateway is the proxy, also for FTP
         f"--dir={data}",  # never used: every job has its own folder
         # RPC
         "--enable-rpc=true",
@@ -59,8 +51,6 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         "--auto-save-interval=1",
         "--file-allocation=none",  # preallocating would write every file twice
         "--ftp-reuse-connection=false",  # a wrong password would work after another task's right one
-        f"--check-certificate={_format_bool(flags.check_certificate)}",
-        *([f"--ca-certificate={data / CA_BUNDLE}"] if flags.ca_file else []),
         # speed
         f"--max-connection-per-server={CONNECTIONS}",
         f"--split={SPLIT}",
@@ -71,7 +61,7 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         # A player needs these first. Setting it only for a reader would restart the torrent, which loses its peers.
         "--bt-prioritize-piece=head=6M,tail=2M",
         "--pause-metadata=true",  # until padding is deselected, see `linked_documents`
-        "--follow-metalink=mem",
+        "--follow-metalink=false",  # their mirrors must get the gateway's addresses first
         "--seed-time=0",
         f"--enable-dht={_format_bool(flags.dht)}",
         f"--dht-file-path={data / 'dht.dat'}",

@@ -3,36 +3,34 @@
 import asyncio
 import contextlib
 import time
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
-from ariacluster.domain.url_parser import split
-from ariacluster_node.aria2 import http_workarounds, parallel_connections, torrent_padding
+from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
-from ariacluster_node.aria2.download_options import Aria2Job, should_seed
-from ariacluster_node.aria2.egress_proxy import EgressProxy
+from ariacluster_node.aria2.download_options import Aria2Job, should_seed, unusable_name
+from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
-from ariacluster_node.aria2.linked_documents import (
-    BAD_METALINK,
-    BAD_TORRENT,
-    Fault,
-    check_completed,
-    continue_all,
-    excess_reason,
-)
+from ariacluster_node.aria2.linked_documents import Fault, check_completed, continue_magnet
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
-from ariacluster_node.aria2.response_log import Response, ResponseLog
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
-from ariacluster_node.state.retry import FILE_SYSTEM_LIMIT, IO_ERROR, RANGE_MISMATCH
-from ariacluster_node.system.clock import Clock
+from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.errors import GatewayError, Redirected
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.remote_file import ByteRange
+from ariacluster_node.gateway.server import Gateway
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT, IO_ERROR
+from ariacluster_node.storage.safe_paths import accepts_file
+from ariacluster_node.system.clock import Clock, SystemClock
 
 log = structlog.get_logger()
 
@@ -59,13 +57,30 @@ _BATCH_SIZE = 64
 """Jobs per request. aria2 reads a request at once, and a large job has about 24 kB."""
 
 
+_NO_ANSWER = frozenset({1, 2, 3, 4, 6, 22, 24, 29})
+"""aria2's error codes when its addresses have failed. The gateway knows why."""
+
+_CANNOT_WRITE = frozenset({15, 16, 17, 18})
+"""aria2's error codes when it can't open, create or write a file."""
+
+
+@dataclass(slots=True)
+class _Running:
+    """A job that aria2 has. `split`: the addresses that have got more connections. `is_verified`: it is really complete."""
+
+    job: Aria2Job
+    gateway: GatewayDownload
+    split: frozenset[str] = frozenset()
+    is_verified: bool = False
+
+
 class Aria2Downloader:
     """Implement `Downloader`. `data`: the data folder. `aria2c`: the configured program."""
 
     def __init__(
         self,
         data: Path,
-        egress: EgressProxy,
+        network: Network,
         *,
         flags: Aria2Flags | None = None,
         aria2c: Path | None = None,
@@ -77,16 +92,15 @@ class Aria2Downloader:
         self._data = data.absolute()
         self._flags = flags or Aria2Flags()
         self._configured_aria2c = aria2c
-        self._clock = clock
-        self._egress = egress
+        self._clock = clock or SystemClock()
+        self._network = network
+        self._gateway = Gateway()
         self._program: Program | None = None
         self._totals = Aria2Totals()
-        self._responses = ResponseLog()
         self._limits: Aria2Limits | None = None
-        self._jobs: dict[str, Aria2Job] = {}
+        self._running: dict[str, _Running] = {}
         self._broken: dict[str, Download] = {}
-        """Downloads that count as failed because their Metalinks list too much, or reading their state has raised an error."""
-        self._verified: set[str] = set()
+        """Downloads that count as failed because reading their state has raised an error."""
         self._known_gids: set[str] = set()
         """GIDs that this aria2c may have; there is no need to look for others."""
         self._ended: dict[str, Entry] = {}
@@ -108,69 +122,73 @@ class Aria2Downloader:
 
     async def stop(self) -> None:
         await self._supervisor.stop()
-        await self._egress.stop()
         self._forget_everything()
+        await self._gateway.stop()
 
     async def add_all(self, jobs: Sequence[Job]) -> list[AriaClusterError | None]:
         if jobs:
             self._needed_at = time.monotonic()
             await self._supervisor.wake()
-        # aria2 has one cookie jar for all downloads, so hide it as soon as another download may have put cookies there.
-        # Until then, leave the requests as they are: some servers reject the header that hides it.
-        hosts = Counter(_host_of(job) for job in (*self._jobs.values(), *jobs))
-        shared = {host for host, count in hosts.items() if host and (count > 1 or self._responses.has_cookies)}
-        prepared = (Aria2Job.of(job, hide_cookies=_host_of(job) in shared) for job in jobs)
-        return await self._start_all([http_workarounds.hide_shared_cookies(job, self._responses) for job in prepared])
+        return await self._start_all([Aria2Job.of(job) for job in jobs])
 
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
-        errors = await self.remove_all([job.gid for job in jobs])
-        add_errors: dict[str, AriaClusterError] = {}
-        startable = [job for job, error in zip(jobs, errors, strict=True) if error is None]
-        for job in startable:
-            self._known_gids.add(job.gid)
-            # Before the call: the download may finish before the response arrives.
-            self._jobs[job.gid] = msgspec.structs.replace(job, is_split=False)
-        plain = [job for job in startable if job.document is None]
+        # The mirrors of a document may need the cookies that came with it.
+        sessions = {
+            job.gid: self._running[job.gid].gateway.session for job in jobs if job.depth and job.gid in self._running
+        }
+        errors = dict(zip([job.gid for job in jobs], await self.remove_all([job.gid for job in jobs]), strict=True))
+        startable = [self._register(job, sessions.get(job.gid)) for job in jobs if errors[job.gid] is None]
+        plain = [one for one in startable if one.job.document is None]
         batches = [plain[at : at + _BATCH_SIZE] for at in range(0, len(plain), _BATCH_SIZE)]
-        batches += [[job] for job in startable if job.document]
+        batches += [[one] for one in startable if one.job.document]
         for number, batch in enumerate(batches):
             try:
                 answers = await self._add_jobs(batch)
             except Unavailable as error:
-                add_errors.update((job.gid, error) for later in batches[number:] for job in later)
+                errors.update((one.job.gid, error) for later in batches[number:] for one in later)
                 break
-            for job, answer in zip(batch, answers, strict=True):
+            for one, answer in zip(batch, answers, strict=True):
                 if isinstance(answer, Refused):
-                    self._jobs.pop(job.gid, None)
-                    add_errors[job.gid] = InvalidInput("engine.download_refused", reason=answer.message)
-        return [error or add_errors.get(job.gid) for job, error in zip(jobs, errors, strict=True)]
+                    self._forget(one.job.gid)
+                    errors[one.job.gid] = InvalidInput(
+                        "engine.download_refused", reason=one.gateway.reveal(answer.message)
+                    )
+        return [errors[job.gid] for job in jobs]
 
-    async def _add_jobs(self, jobs: Sequence[Aria2Job]) -> list[Any]:
+    def _register(self, job: Aria2Job, session: Session | None) -> _Running:
+        """Note a job before aria2 gets it: the download may finish before the response arrives."""
+        session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
+        self._known_gids.add(job.gid)
+        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify))
+        return self._running[job.gid]
+
+    async def _add_jobs(self, batch: Sequence[_Running]) -> list[Any]:
         """Return aria2's answers to plain jobs, or to one with a document."""
-        job, rpc = jobs[0], self._supervisor.rpc
+        job, rpc = batch[0].job, self._supervisor.rpc
+        proxies = [await self._gateway.open(one.gateway) for one in batch]
+        prepared = await asyncio.to_thread(lambda: list(map(_prepare, batch, proxies)))
         if job.document is None:
-            calls = [
-                call for one in jobs for call in parallel_connections.start_calls(one, await self._egress.admit(one))
+            ready = [(one.job, it) for one, it in zip(batch, prepared, strict=True) if isinstance(it, GatewayJob)]
+            calls = [call for pair in ready for call in gateway_jobs.add_calls(*pair)]
+            results = zip(calls, await rpc.multicall(calls), strict=True)
+            answers = (answer for call, answer in results if call.method == "aria2.addUri")
+            return [next(answers) if isinstance(one, GatewayJob) else one for one in prepared]
+        if not isinstance(first := prepared[0], GatewayJob):
+            return [first]
+        if job.document.kind == "metalink":
+            return [
+                await rpc.upload("aria2.addMetalink", first.data, first.options)
+                or Refused(1, "engine.nothing_selected")
             ]
-            answers = zip(calls, await rpc.multicall(calls), strict=True)
-            return [answer for call, answer in answers if call.method == "aria2.addUri"]
-        options = await self._egress.admit(job)
-        if job.document.kind == "torrent":
-            seeds = [
-                Call("aria2.changeUri", (job.gid, number, [], [torrent_padding.url_of(size)], 0))
-                for number, size in job.padding_seeds.items()
-            ]
-            answer = await rpc.upload(
-                "aria2.addTorrent",
-                job.document.data,
-                list(job.web_seeds),
-                options | ({"pause": "true"} if seeds else {}),
-            )
-            if seeds:
-                await rpc.multicall([*seeds, Call("aria2.unpause", (job.gid,))])
-            return [answer]
-        gids = await rpc.upload("aria2.addMetalink", job.document.data, options)
-        return [gids or Refused(1, "engine.nothing_selected")]
+        seeds = [
+            Call("aria2.changeUri", (job.gid, number, [], [uri], 0)) for number, uri in first.padding_seeds.items()
+        ]
+        answer = await rpc.upload(
+            "aria2.addTorrent", first.data, [], first.options | ({"pause": "true"} if seeds else {})
+        )
+        if seeds:
+            await rpc.multicall([*seeds, Call("aria2.unpause", (job.gid,))])
+        return [answer]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         """Remove stopped downloads without children in one call, and the others step by step."""
@@ -183,14 +201,15 @@ class Aria2Downloader:
             error = unavailable
         for gid in gids:
             if gid not in remaining:
-                self._ended.pop(gid, None)
-                self._known_gids.discard(gid)
-                if job := self._jobs.pop(gid, None):
-                    self._responses.forget(job.folder, job.urls or job.metalink_mirrors)
-                self._egress.forget(gid)
-                self._verified.discard(gid)
-                self._broken.pop(gid, None)
+                self._forget(gid)
         return [(error or _removal_timed_out(gid)) if gid in remaining else None for gid in gids]
+
+    def _forget(self, gid: str) -> None:
+        self._known_gids.discard(gid)
+        self._ended.pop(gid, None)
+        self._broken.pop(gid, None)
+        if running := self._running.pop(gid, None):
+            self._gateway.close(running.gateway)
 
     async def _remove_stopped(self, gids: Sequence[str]) -> set[str]:
         """Remove stopped downloads and return those that are gone."""
@@ -233,12 +252,7 @@ class Aria2Downloader:
             upload_speed=int(_unless_refused(stat)["uploadSpeed"]),
         )
         found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
-        for gid, family in found.items():
-            if reason := excess_reason(family):
-                self._broken[gid] = Download(gid=gid, status="error", error_code=BAD_METALINK, error_message=reason)
-        usable = {gid: family for gid, family in found.items() if gid not in self._broken}
-        usable = await continue_all(self._supervisor.rpc, self._egress, usable, self._jobs)
-        found |= await self._restart_with_workarounds(usable)
+        await self._continue_magnets(found)
         self._known_gids.update(found)
         self._ended = {
             gid: entry
@@ -250,6 +264,8 @@ class Aria2Downloader:
             with self._guard(root):
                 downloads[root] = self._folded(root, family)
         await self._add_connections(downloads.values())
+        for failed in [one for one in downloads.values() if one.status == "error" and one.gid in self._running]:
+            downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
         return await self._checked(downloads | self._broken)
 
@@ -265,24 +281,75 @@ class Aria2Downloader:
                 log.exception("download not understood", task=gid)
             self._broken[gid] = Download(gid=gid, status="error", error_code=IO_ERROR, error_message=explain(error))
 
+    async def _continue_magnets(self, found: dict[str, list[Entry]]) -> None:
+        """Start the torrents that aria2 has found behind magnet links."""
+        for gid, family in found.items():
+            for at, entry in enumerate(family):
+                if entry.status == "paused" and (running := self._running.get(gid)) and running.job.is_magnet:
+                    running.job, calls = await continue_magnet(running.job, entry)
+                    await self._supervisor.rpc.multicall(calls)
+                    family[at] = replace(entry, status="waiting")
+
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            with self._guard(download.gid):
-                if (job := self._jobs.get(download.gid)) and parallel_connections.should_split(job, download):
-                    self._jobs[job.gid] = msgspec.structs.replace(job, is_split=True)
-                    calls.append(parallel_connections.split_call(job))
+            if running := self._running.get(download.gid):
+                with self._guard(download.gid):
+                    if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
+                        running.split |= new
+                        calls.append(gateway_jobs.split_call(running.job, new))
         if calls:
             await self._supervisor.rpc.multicall(calls)
 
+    async def _after_error(self, failed: Download, family: Sequence[Entry]) -> Download:
+        """Continue a download whose link redirects to FTP or a magnet link. Find out whether the disk has refused a file."""
+        if (running := self._running.get(failed.gid)) is None:
+            return failed
+        job, error = running.job, running.gateway.error
+        if isinstance(error, Redirected) and job.document is None:
+            return await self._continue_as(replace(job, urls=(error.url,), depth=job.depth + 1), failed)
+        if failed.error_code not in _CANNOT_WRITE:
+            return failed
+        answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
+        files = [
+            file for answer in answers if isinstance(answer, list) for file in answer if file["selected"] == "true"
+        ]
+        paths = "".join(file["path"].removeprefix(str(job.folder)) for file in files)
+        size = max((int(file["length"]) for file in files), default=0)
+        fits = await asyncio.to_thread(accepts_file, job.folder, paths, size)
+        return failed if fits else replace(failed, error_code=FILE_SYSTEM_LIMIT)
+
+    async def _continue_as(self, job: Aria2Job, ended: Download) -> Download:
+        """Replace a download that has ended by the job that it has led to."""
+        [refusal] = await self._start_all([job])
+        if isinstance(refusal, Unavailable):
+            raise refusal
+        if refusal is None:
+            return Download(gid=job.gid, status="waiting")
+        return replace(ended, status="error", error_code=BAD_TORRENT, error_kind=None, error_message=refusal.message)
+
     async def detail(self, gid: str) -> Detail | None:
-        job = self._jobs.get(gid)
-        if job is None:
+        if (running := self._running.get(gid)) is None:
             return None
+        job, reveal = running.job, running.gateway.reveal
         if job.document and job.document.kind == "metalink":
             family = (await self._families()).get(gid, [])
             gid = next((entry.gid for entry in family if entry.status == "active"), gid)
-        return await detail_of(self._supervisor.rpc, gid, job)
+        if (detail := await detail_of(self._supervisor.rpc, gid, job)) is None:
+            return None
+        servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
+        return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
+
+    async def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+        gateway = running.gateway if (running := self._running.get(gid)) else None
+        if gateway is None or len(gateway.files) != 1 or number != 1:
+            raise Unavailable("failure.no_resume")
+        try:
+            async with contextlib.aclosing(gateway.read(gateway.files[0], ByteRange(start, stop))) as blocks:
+                async for block in blocks:
+                    yield block
+        except GatewayError as error:
+            raise Unavailable(error.message) from None
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self._limits = limits
@@ -296,85 +363,42 @@ class Aria2Downloader:
         self._callbacks.append(callback)
 
     def _folded(self, gid: str, family: Sequence[Entry]) -> Download:
-        """Like `fold`, but add details from the response log, and subtract the padding that aria2 counts."""
-        download, job = fold(gid, family), self._jobs.get(gid)
-        if job and (response := self._response_of(job, family)):
-            if job.checks_ranges and self._responses.has_range_mismatch(job.urls):
-                return msgspec.structs.replace(download, status="error", error_code=RANGE_MISMATCH, error_message="")
-            # Mirrors have validators of their own, and later checks ask the first one.
-            first_mirror = response if len(job.urls) == 1 else next(self._responses.latest(job.urls[:1]), Response())
-            download = msgspec.structs.replace(
-                download, name=http_workarounds.name_of(job, response), validator=first_mirror.validator
+        """Like `fold`, but add what the gateway has seen, and subtract the padding that aria2 counts."""
+        download = fold(gid, family)
+        if (running := self._running.get(gid)) is None:
+            return replace(download, seeding=False)
+        job, gateway = running.job, running.gateway
+        if job.document is None and gateway.files:
+            file = gateway.files[0]
+            name = file.final_name or unusable_name(job)
+            download = replace(download, name=name, validator=file.validator, page=file.page)
+        has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
+        if not running.is_verified and (error := gateway.change or (gateway.error if has_no_answer else None)):
+            return replace(
+                download,
+                status="error",
+                error_code=error.code,
+                error_kind=error.kind,
+                error_message=error.message,
+                retry_after=error.retry_after,
             )
-        if job and download.status == "error":
-            retry_after = max((response.retry_after for response in self._responses.latest(job.urls)), default=0)
-            download = msgspec.structs.replace(download, retry_after=retry_after)
-            if self._responses.refused_paths(job.folder):
-                return msgspec.structs.replace(download, error_code=FILE_SYSTEM_LIMIT)
-            return http_workarounds.with_cause(job, download, self._egress.refusals.get(gid))
-        if download.seeding and not (job and should_seed(job)):
-            download = msgspec.structs.replace(download, seeding=False)
-        if not (job and job.document and job.document.padding_size):
+        if download.error_message:
+            return replace(download, error_message=gateway.reveal(download.error_message))
+        if download.seeding and not should_seed(job):
+            download = replace(download, seeding=False)
+        if not (job.document and job.document.padding_size):
             return download
         total = max(0, download.total - job.document.padding_size)
-        return msgspec.structs.replace(download, total=total, completed=min(download.completed, total))
-
-    def _response_of(self, job: Aria2Job, family: Sequence[Entry]) -> Response | None:
-        """Return the response to the link of a plain download."""
-        if job.document or len(family) > 1 or family[0].status == "waiting":
-            return None
-        refusal = self._egress.refusals.get(job.gid) if family[0].status == "error" else None
-        return self._responses.find(job.folder, job.urls, refusal.token if refusal else "")
-
-    async def _restart_with_workarounds(self, found: dict[str, list[Entry]]) -> dict[str, list[Entry]]:
-        """Restart the downloads for which `http_workarounds` has another address or option. Return the updated families."""
-        jobs: dict[str, Aria2Job] = {}
-        for gid, family in found.items():
-            if (job := self._jobs.get(gid)) is None or gid in self._verified:
-                continue
-            with self._guard(gid):
-                response, refusal = self._response_of(job, family), self._egress.refusals.get(gid)
-                has_failed = any(entry.status == "error" for entry in family)
-                if job.document and http_workarounds.needs_cookies(job, fold(gid, family), self._responses):
-                    jobs[gid] = msgspec.structs.replace(job, hide_cookies=False)
-                    continue
-                # A refusal counts once aria2 has logged it: only the log has the redirect that led to it.
-                if not (response or has_failed or (refusal and self._responses.has_refusal(refusal.token))):
-                    continue
-                if refusal and refusal.for_cookies:
-                    if corrected := http_workarounds.without_cookies(job, fold(gid, family), response):
-                        jobs[gid] = corrected
-                elif has_failed and (corrected := http_workarounds.behind_mirrors(job, self._responses, refusal)):
-                    if all(entry.status in _ENDED for entry in family):
-                        jobs[gid] = corrected
-                    else:  # wait for the redirects of the other files, so that one restart is enough
-                        found[gid] = [
-                            Entry(gid=one.gid, status="waiting") if one.status == "error" else one for one in family
-                        ]
-                elif corrected := http_workarounds.corrected(
-                    job, fold(gid, family), response, refusal, has_children=len(family) > 1
-                ):
-                    jobs[gid] = http_workarounds.behind_web_seed(corrected, self._responses, refusal)
-                    if response and family[0].status == "complete":
-                        await self._delete_wrong_file(job)
-        if not jobs:
-            return found
-        refusals = dict(zip(jobs, await self._start_all(list(jobs.values())), strict=True))
-        restarted = {gid: [Entry(gid=gid, status="waiting")] for gid, refusal in refusals.items() if refusal is None}
-        return found | restarted
-
-    async def _delete_wrong_file(self, job: Job) -> None:
-        """Delete the page that a job has downloaded instead of its file."""
-        [files] = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (job.gid,))])
-        with contextlib.suppress(OSError):
-            await asyncio.to_thread((job.folder / Path(_unless_refused(files)[0]["path"]).name).unlink)
+        return replace(download, total=total, completed=min(download.completed, total))
 
     async def _families(self) -> dict[str, list[Entry]]:
         return families(await self._listed(self._supervisor.rpc), self._metalink_gids())
 
     def _metalink_gids(self) -> dict[str, str]:
         """Return GIDs by folder, for jobs whose downloads get other GIDs from aria2."""
-        metalinks = (job for job in self._jobs.values() if job.document and job.document.kind == "metalink")
+        metalinks = (
+            one.job for one in self._running.values() if one.job.document and one.job.document.kind == "metalink"
+        )
         return {str(job.folder): job.gid for job in metalinks}
 
     async def _listed(self, rpc: Rpc) -> list[Entry]:
@@ -382,26 +406,18 @@ class Aria2Downloader:
 
     async def _checked(self, downloads: dict[str, Download]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""
-        ended = [d for d in downloads.values() if d.status == "complete" and d.gid not in self._verified]
+        complete = (self._running.get(gid) for gid, download in downloads.items() if download.status == "complete")
         # Check only once: the files are moved afterwards.
-        if jobs := [job for download in ended if (job := self._jobs.get(download.gid))]:
-            for job, result in zip(jobs, await asyncio.to_thread(check_completed, jobs), strict=True):
+        if ended := [running for running in complete if running and not running.is_verified]:
+            results = await asyncio.to_thread(check_completed, [running.job for running in ended])
+            for running, result in zip(ended, results, strict=True):
+                gid, running.is_verified = running.job.gid, result is None
                 if isinstance(result, Aria2Job):
-                    if job.hide_cookies:
-                        result = http_workarounds.hide_shared_cookies(result, self._responses)
-                    [refusal] = await self._start_all([result])
-                    if isinstance(refusal, Unavailable):
-                        raise refusal
-                    if refusal is None:
-                        downloads[job.gid] = Download(gid=job.gid, status="waiting")
-                        continue
-                    result = Fault(BAD_TORRENT, refusal.message)
-                if result is None:
-                    self._verified.add(job.gid)
-                    continue
-                downloads[job.gid] = msgspec.structs.replace(
-                    downloads[job.gid], status="error", error_code=result.code, error_message=result.reason
-                )
+                    downloads[gid] = await self._continue_as(result, downloads[gid])
+                elif isinstance(result, Fault):
+                    downloads[gid] = replace(
+                        downloads[gid], status="error", error_code=result.code, error_message=result.reason
+                    )
         return downloads
 
     async def _launch(self) -> Aria2Process:
@@ -422,8 +438,6 @@ class Aria2Downloader:
     def _on_start(self, aria2: Aria2Process) -> None:
         self.version = aria2.version
         self._needed_at = time.monotonic()
-        self._responses = self._egress.responses = aria2.responses
-        self._responses.clock = self._clock
         aria2.rpc.on_event = lambda method, gid: self._notify()
         self._notify()
 
@@ -436,12 +450,8 @@ class Aria2Downloader:
     def _forget_everything(self) -> None:
         """Forget all downloads; they ended with the aria2c process."""
         self._totals = Aria2Totals()
-        for gid in self._known_gids:
-            self._egress.forget(gid)
-        self._jobs.clear()
-        self._verified.clear()
-        self._known_gids.clear()
-        self._ended.clear()
+        for gid in list(self._known_gids):
+            self._forget(gid)
 
     def _notify(self) -> None:
         for callback in self._callbacks:
@@ -455,8 +465,13 @@ async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:
         raise Unavailable("engine.limits_refused", reason=refused.message) from None
 
 
-def _host_of(job: Job) -> str:
-    return split(job.urls[0]).host if job.urls else ""
+def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
+    """Like `gateway_jobs.prepare`, but an error concerns only this job. Blocking."""
+    try:
+        return gateway_jobs.prepare(running.job, running.gateway, proxy)
+    except Exception as error:
+        log.warning("download not prepared", task=running.job.gid, error=type(error).__name__)
+        return Refused(1, explain(error))
 
 
 def _removal_call(entry: Entry) -> Call:
@@ -502,6 +517,9 @@ class NoDownloader:
 
     async def detail(self, gid: str) -> None:
         """There are no downloads."""
+
+    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+        raise Unavailable("engine.witness")
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         """There is nothing to limit."""

@@ -1,12 +1,13 @@
 """The interface of the downloader, and the values that it takes and returns."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import FailureKind
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 
@@ -16,8 +17,9 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     bytes per second.
 
     `status` is aria2's: active, waiting, paused, complete, error, removed. `seeding`: it is complete and active only to
-    upload. `name`: file name that the server gave it, if it is one file and another name than aria2 chose.
-    `validator`: of the server's response, see `http_validators`. `retry_after`: delay in ms that the server asked for.
+    upload. `name`: file name that the server gave it, if it is one file. `validator`: of the server's response, see
+    `Version`. `page`: the title of the error page that the file seems to be. `error_kind`: set if the gateway knows the cause;
+    `error_message` is then a message for users. `retry_after`: delay in ms that the server asked for.
     """
 
     gid: str
@@ -29,7 +31,9 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     connections: int = 0
     error_code: int = 0
     error_message: str = ""
+    error_kind: FailureKind | None = None
     seeding: bool = False
+    page: str = ""
     name: str = ""
     validator: str = ""
     retry_after: int = 0
@@ -38,7 +42,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
 class Job(msgspec.Struct, frozen=True, kw_only=True):
     """A download for aria2. `folder` exists and belongs to this job alone. `options`: validated aria2 options. `connections`:
     limit per origin, 0 for the limit in the options. `document`: the torrent or Metalink to download instead of `urls`.
-    `source`: the task whose files to copy from other nodes instead. `is_retry`: an earlier attempt has failed."""
+    `source`: the task whose files to copy from other nodes instead. `size`: bytes that an earlier attempt has seen, or 0."""
 
     gid: str
     urls: tuple[str, ...]
@@ -50,7 +54,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     checksum: str | None = None
     connections: int = 0
     source: str = ""
-    is_retry: bool = False
+    size: int = 0
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     in_order: bool = False
@@ -145,6 +149,10 @@ class Downloader(Protocol):
 
     async def detail(self, gid: str) -> Detail | None:
         """Return the details of a download, None if it is not running."""
+
+    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+        """Yield a range of a running download's file from its server, in the version that is being downloaded. `number`: see
+        `DetailFile`. Raises `Unavailable` if that fails, or if the link doesn't allow more requests."""
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         """Set the limits, for later restarts, too. Running downloads continue. If this raises `Unavailable`, the limits apply

@@ -9,15 +9,13 @@ import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-import certifi
 import msgspec
 import psutil
 import structlog
 
 from ariacluster.domain.errors import StartFailed, Unavailable
 from ariacluster_node.aria2.binary import Program
-from ariacluster_node.aria2.command_line import CA_BUNDLE, Aria2Flags, command_line
-from ariacluster_node.aria2.response_log import PIPE_BYTES, ResponseLog, open_pipe
+from ariacluster_node.aria2.command_line import Aria2Flags, command_line
 from ariacluster_node.aria2.rpc import DOWN, Refused, Rpc
 from ariacluster_node.system.child_environment import child_environment
 
@@ -31,9 +29,6 @@ _START_TIMEOUT_S = 15.0
 """aria2c answers after 0.05 s on an idle machine, but a small or busy one needs much longer."""
 
 _CONNECT_RETRY_S = 0.02
-
-_LOG_PAUSE_S = 0.05
-"""aria2 writes a dozen lines per file. Waking up for each costs more than parsing them."""
 
 MAX_MEMORY_BYTES = 2 * 1024**3
 """Far more than real downloads need. A server can make aria2c allocate any amount, by a huge length or a Metalink with tiny
@@ -116,17 +111,10 @@ def _pid_file(data: Path) -> Path:
 class Aria2Process:
     """A running aria2c that has accepted our secret."""
 
-    def __init__(
-        self, process: asyncio.subprocess.Process, rpc: Rpc, version: str, log_pipe: int | None = None
-    ) -> None:
-        """`log_pipe`: the read end of its log, which is closed with the process."""
+    def __init__(self, process: asyncio.subprocess.Process, rpc: Rpc, version: str) -> None:
         self.process = process
         self.rpc = rpc
         self.version = version
-        self.responses = ResponseLog()
-        self._log_pipe = log_pipe
-        rpc.before_answer = self._read_log  # so that `responses` is as new as the answer
-        self._watch_log()
 
     @classmethod
     async def start(cls, program: Program, data: Path, flags: Aria2Flags) -> "Aria2Process":
@@ -144,31 +132,7 @@ class Aria2Process:
     async def end(self, *, gently: bool = True) -> None:
         """Ask aria2c to save and exit. Kill it if that takes too long, or if not `gently`. Idempotent."""
         await _terminate(self.process, gently=gently)
-        self._close_log()
         await self.rpc.close()
-
-    def _watch_log(self) -> None:
-        if self._log_pipe is not None:
-            asyncio.get_running_loop().add_reader(self._log_pipe, self._on_log_written, self._log_pipe)
-
-    def _on_log_written(self, pipe: int) -> None:
-        loop = asyncio.get_running_loop()
-        loop.remove_reader(pipe)
-        loop.call_later(_LOG_PAUSE_S, self._watch_log)
-        self._read_log()
-
-    def _read_log(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            if self._log_pipe is not None and (data := os.read(self._log_pipe, PIPE_BYTES)):
-                self.responses.feed(data)
-            else:
-                self._close_log()
-
-    def _close_log(self) -> None:
-        if self._log_pipe is not None:
-            asyncio.get_running_loop().remove_reader(self._log_pipe)
-            os.close(self._log_pipe)
-            self._log_pipe = None
 
 
 def _limit_memory(pid: int) -> None:
@@ -188,25 +152,20 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
     rpc_port = _free_port()
     arguments = command_line(flags, data=data, secret_file=secret_file, rpc_port=rpc_port)
     process: asyncio.subprocess.Process | None = None
-    log_pipe, log_end = open_pipe()
     try:
         try:
-            proxy = f"all-proxy={flags.proxy}\n" if flags.proxy else ""
-            await asyncio.to_thread(_write_private, secret_file, f"rpc-secret={secret}\n{proxy}")
-            if flags.ca_file:
-                await asyncio.to_thread(_write_ca_bundle, data / CA_BUNDLE, flags.ca_file)
+            await asyncio.to_thread(_write_private, secret_file, f"rpc-secret={secret}\n")
             errors = await asyncio.to_thread(_open_private, error_file)
         except OSError as error:
             raise _unwritable(data, error) from None
         try:
             process = await asyncio.create_subprocess_exec(
                 program.path,
-                *program.flags,
                 *arguments,
                 stdin=asyncio.subprocess.DEVNULL,
-                stdout=log_end,
+                stdout=asyncio.subprocess.DEVNULL,
                 stderr=errors,
-                env=child_environment(),
+                env={name: value for name, value in child_environment().items() if "_proxy" not in name.lower()},
                 process_group=0,  # Ctrl-C goes to the node only, which stops aria2c last
             )
         except OSError as error:
@@ -225,14 +184,12 @@ async def _start_once(program: Program, data: Path, flags: Aria2Flags) -> Aria2P
             await rpc.close()
             raise
         log.info("aria2 started", pid=process.pid, version=version, path=str(program.path))
-        return Aria2Process(process, rpc, version, log_pipe)
+        return Aria2Process(process, rpc, version)
     except BaseException:
         if process is not None:
             await _terminate(process, gently=False)
-        os.close(log_pipe)
         raise
     finally:
-        os.close(log_end)
         # Not in a thread: if the node is stopped while this waits, the new aria2c would be lost and keep running.
         with contextlib.suppress(OSError):
             secret_file.unlink()
@@ -292,10 +249,6 @@ def _free_port() -> int:
 def _write_private(path: Path, text: str) -> None:
     with os.fdopen(_open_private(path), "w") as file:
         file.write(text)
-
-
-def _write_ca_bundle(path: Path, extra: Path) -> None:
-    path.write_bytes(Path(certifi.where()).read_bytes() + b"\n" + extra.read_bytes())
 
 
 def _open_private(path: Path) -> int:

@@ -70,7 +70,6 @@ class Rpc:
 
     def __init__(self, session: aiohttp.ClientSession, socket: _Socket, secret: str) -> None:
         self.closed = asyncio.Event()
-        self.before_answer: Callable[[], None] = lambda: None
         self.on_event: Callable[[str, str], None] = lambda method, gid: None
         """Called with a notification's method (`aria2.onDownloadStart` …) and its GID."""
         self._session = session
@@ -190,7 +189,6 @@ class Rpc:
             for event in message.params:
                 self.on_event(message.method, event.get("gid", ""))
             return
-        self.before_answer()
         answer = self._pending.get(message.id)
         if answer is None or answer.done():  # the caller has timed out
             return

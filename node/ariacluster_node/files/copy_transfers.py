@@ -7,7 +7,7 @@ follow a download that is still running. All bytes are compared with the complet
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TypeVar
@@ -354,6 +354,9 @@ class CopyDownloader:
 
     async def detail(self, gid: str) -> Detail | None:
         return await self._aria2.detail(gid)
+
+    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+        return self._aria2.read(gid, number, start, stop)
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self._limits = limits

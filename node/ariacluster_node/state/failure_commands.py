@@ -45,7 +45,7 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         discard = command.permanent or (cause.restart and not needs_link)
         retryable = cause.retryable and not needs_link and not command.permanent
         is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
-        retryable &= not (is_first_contact and retry.is_tls_mismatch(command.message))
+        retryable &= not (is_first_contact and command.code == retry.TLS_MISMATCH)
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,

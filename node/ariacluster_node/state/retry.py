@@ -1,9 +1,8 @@
-"""Classify aria2's error codes and HTTP statuses, and decide whether and when a failed attempt is retried.
+"""Classify the error codes of aria2 and the gateway, and decide whether and when a failed attempt is retried.
 
 Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides where the next attempt runs.
 """
 
-import re
 from typing import NamedTuple
 
 from ariacluster.domain.settings import ClusterSettings
@@ -39,18 +38,36 @@ size."""
 
 DEFAULT_SETTINGS = ClusterSettings()
 
-CANNOT_RESUME, DISK_FULL, IO_ERROR, UNKNOWN_HOST, BAD_OPTION, WRONG_CHECKSUM = 8, 9, 17, 19, 28, 32
+UNKNOWN_ERROR, TIMEOUT, NOT_FOUND, CANNOT_RESUME, DISK_FULL, IO_ERROR, UNKNOWN_HOST, BAD_METALINK = (
+    1,
+    2,
+    3,
+    8,
+    9,
+    17,
+    19,
+    20,
+)
+BAD_RESPONSE, REDIRECT_LOOP, LOGIN_FAILED, BAD_TORRENT, BAD_OPTION, OVERLOADED, WRONG_CHECKSUM = (
+    22,
+    23,
+    24,
+    25,
+    28,
+    29,
+    32,
+)
 """Codes of aria2. The node also uses them for errors that it finds itself."""
 
-LOCAL_SERVER, OTHER_SERVER, NO_CONNECTION = 100, 101, 102
-"""Codes of the node, which connects to servers for aria2: the server is on this machine, must not get the task's secrets,
-or can't be reached."""
+LOCAL_SERVER, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, WEB_PAGE = 100, 102, 105, 106, 107
+"""Codes of the gateway: the server is on this machine, can't be reached, has a certificate that is not trusted, shares no
+TLS version with the node, or sends a web page instead of the file."""
 
 COPY_FAILED = 103
 """Not a code of aria2: no node could send the files that the task copies."""
 
-RANGE_MISMATCH = 104
-"""Not a code of aria2: the server answered a range request with a web page, or with another version of the file."""
+RANGE_MISMATCH, FILE_CHANGED = 104, 108
+"""Codes of the gateway: the server has sent two versions of the file in one attempt, or another one than in the last."""
 
 FILE_SYSTEM_LIMIT = 110
 """Not a code of aria2: the node's file system refuses the size or the name of a file."""
@@ -77,9 +94,9 @@ SERVER_PROBLEMS = frozenset({T, U})
 `MAX_OUTAGE_MS`."""
 
 CAUSES: dict[int, Cause] = {
-    1: Cause(O, True, "failure.connection"),
-    2: Cause(O, True, "failure.timeout"),
-    3: Cause(L, False, "failure.not_found"),
+    UNKNOWN_ERROR: Cause(O, True, "failure.connection"),
+    TIMEOUT: Cause(O, True, "failure.timeout"),
+    NOT_FOUND: Cause(L, False, "failure.not_found"),
     4: Cause(L, False, "failure.not_found"),
     5: Cause(O, True, "failure.too_slow"),
     6: Cause(O, True, "failure.network"),
@@ -96,68 +113,36 @@ CAUSES: dict[int, Cause] = {
     IO_ERROR: Cause(N, True, "failure.read_write"),
     18: Cause(N, True, "failure.folder"),
     UNKNOWN_HOST: Cause(U, True, "failure.server_name"),
-    20: Cause(C, False, "failure.metalink"),
+    BAD_METALINK: Cause(C, False, "failure.metalink"),
     21: Cause(O, True, "failure.ftp"),
-    22: Cause(O, True, "failure.response"),
-    23: Cause(L, False, "failure.redirects"),
-    24: Cause(L, False, "failure.login"),
-    25: Cause(C, False, "failure.torrent"),
+    BAD_RESPONSE: Cause(O, True, "failure.response"),
+    REDIRECT_LOOP: Cause(L, False, "failure.redirects"),
+    LOGIN_FAILED: Cause(L, False, "failure.login"),
+    BAD_TORRENT: Cause(C, False, "failure.torrent"),
     26: Cause(C, False, "failure.torrent_damaged"),
     27: Cause(C, False, "failure.magnet"),
     BAD_OPTION: Cause(C, False, "failure.option"),
-    29: Cause(T, True, "failure.overloaded"),
+    OVERLOADED: Cause(T, True, "failure.overloaded"),
     31: Cause(N, True, "failure.removed"),
     WRONG_CHECKSUM: Cause(C, True, "failure.checksum", restart=True),
     FILE_SYSTEM_LIMIT: Cause(N, True, "failure.file_system_limit"),
     COPY_FAILED: Cause(O, True, "failure.copy"),
-    RANGE_MISMATCH: Cause(C, True, "failure.range_mismatch", restart=True),
+    RANGE_MISMATCH: Cause(O, True, "failure.range_mismatch", restart=True),
+    FILE_CHANGED: Cause(O, True, "failure.partial_mismatch", restart=True),
     LOCAL_SERVER: Cause(L, False, "failure.local_server"),
-    OTHER_SERVER: Cause(L, False, "failure.redirects"),
+    UNTRUSTED_CERTIFICATE: Cause(O, False, "failure.certificate"),
+    TLS_MISMATCH: Cause(O, True, "failure.tls"),
+    WEB_PAGE: Cause(L, False, "failure.refused_link"),
     NO_CONNECTION: Cause(U, True, "failure.unreachable"),
 }
 
-HTTP_CAUSES: dict[int, Cause] = {
-    401: CAUSES[24],
-    403: Cause(L, False, "failure.refused_link"),
-    404: CAUSES[3],
-    410: Cause(L, False, "failure.deleted"),
-    429: Cause(T, True, "failure.throttled"),
-    503: CAUSES[29],
-} | dict.fromkeys((502, 504, 521, 522, 523, 524), Cause(T, True, "failure.gateway"))
-
-REFUSED = CAUSES[NO_CONNECTION]
-UNTRUSTED = Cause(O, False, "failure.certificate")
-HANDSHAKE_FAILED = Cause(O, True, "failure.tls")
 UNKNOWN = Cause(O, True, "failure.unknown")
 
 
-_HANDSHAKE = "SSL/TLS handshake failure"
-_CERTIFICATE = re.compile("certificate|signed|issuer|host ?name|expired|activated|revoked", re.I)
-_TLS_MISMATCH = re.compile("protocol error|unexpected TLS packet|fatal alert")
-
-
-def is_tls_mismatch(text: str) -> bool:
-    """Return whether the server seems to support none of aria2's TLS versions, or no TLS. With OpenSSL, aria2 uses the same
-    words if the server just closes the connection."""
-    return _TLS_MISMATCH.search(text.partition(_HANDSHAKE)[2]) is not None
-
-
 def cause(code: int, text: str) -> Cause:
-    """Return the meaning of an aria2 error. aria2 uses one code for most HTTP statuses, so the status is read from its
-    `text`."""
-    status = re.search(r"status[=: ]*([0-9]{3})", text)
-    if code in (1, 22, 24, 29) and status and (by_status := HTTP_CAUSES.get(int(status[1]))):
-        return by_status
-    if code == 1 and _CERTIFICATE.search(text.partition(_HANDSHAKE)[2]):
-        return UNTRUSTED
-    if code == 1 and _HANDSHAKE in text:
-        return HANDSHAKE_FAILED
-    if code == 1 and "Failed to establish connection" in text:
-        return REFUSED
-    if code == 1 and text.startswith("SSH authentication failure"):
-        return CAUSES[24]
-    if code == 1 and text.startswith("Bad HTTP"):
-        return CAUSES[22]
+    """Return the meaning of an error code. `text`: aria2's message, because it has no code for a refused SFTP login."""
+    if code == UNKNOWN_ERROR and text.startswith("SSH authentication failure"):
+        return CAUSES[LOGIN_FAILED]
     return CAUSES.get(code, UNKNOWN)
 
 
@@ -182,7 +167,9 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     if failure.kind in SERVER_PROBLEMS or failure.kind is FailureKind.LOST:
         return False
     if failure.kind is not FailureKind.ORIGIN:
-        return failure.code != RANGE_MISMATCH or had_range_mismatch(task)
+        return True
+    if failure.code == RANGE_MISMATCH:
+        return had_range_mismatch(task)
     earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # else the two could alternate forever
     once = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
     return not (once or _advanced(task, failure))

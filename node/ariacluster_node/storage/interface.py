@@ -116,9 +116,6 @@ class DownloadStorage(Protocol):
     async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
         """Read bytes of a partial file. `Unavailable` if they do not exist."""
 
-    async def read_heads(self, task_ids: Sequence[str]) -> dict[str, bytes]:
-        """Return the first 512 bytes of every download that is a single file. Empty for the others."""
-
     async def begin_receiving(self, task_id: str, partial: Partial) -> None:
         """Empty the staging folder and prepare it for the files of `partial`. `InvalidInput` if a path leads out of it."""
 

@@ -23,6 +23,9 @@ log = structlog.get_logger()
 SUFFIX = ".aria2"
 """The control file of X is X.aria2 beside it; X may be the folder of a torrent."""
 
+VERSIONS = f"[METADATA]versions{SUFFIX}"
+"""Says which versions the partial files have, and so moves with them. Like aria2's own files, it is never published."""
+
 MAX_CONTROL_BYTES = 64 << 20
 """Enough for half a billion pieces."""
 
@@ -169,6 +172,8 @@ def describe(data: Path) -> Partial | None:
         valid_controls.add(path)
     if not files:
         return None
+    if VERSIONS in entries and entries[VERSIONS].is_file():
+        files.add(VERSIONS)
     return Partial(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
@@ -394,7 +399,7 @@ def check_listing(partial: Partial) -> None:
         paths.add(file.path)
         tops = ["/".join(parts[: n + 1]) for n in range(len(parts))]
         above.update(tops[:-1])
-        if file.path not in controls and not any(top + SUFFIX in controls for top in tops):
+        if file.path not in controls and file.path != VERSIONS and not any(top + SUFFIX in controls for top in tops):
             raise _invalid(message("partial.no_control_file", path=repr(file.path)))
         _check_lengths(file, MAX_CONTROL_BYTES if file.path in controls else MAX_FILE_BYTES)
     if clash := above & paths:

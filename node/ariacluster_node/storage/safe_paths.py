@@ -3,11 +3,12 @@
 import errno
 import os
 import stat
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 from ariacluster.domain.errors import NotFound, Unavailable
-from ariacluster.domain.file_names import STAGING, split_path
+from ariacluster.domain.file_names import STAGING, portable, split_path
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
@@ -141,6 +142,17 @@ def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:
             yield entry
         else:
             raise Unavailable("storage.special_file", path=entry.path)
+
+
+def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
+    """Return whether the folder's file system can have a file with this name and size (bytes). FAT refuses many. Blocking."""
+    signs = "".join(set(name) - set(portable(name)))
+    try:
+        with tempfile.NamedTemporaryFile(prefix=signs, suffix=".aria2", dir=folder) as file:
+            file.seek(size)
+    except OSError as error:
+        return error.errno not in (errno.EINVAL, errno.EFBIG, errno.ENOENT, errno.EILSEQ) or not folder.is_dir()
+    return True
 
 
 def remove(path: Path) -> None:

@@ -12,7 +12,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster_node.storage import partial_downloads
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, as_unavailable
 from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
-from ariacluster_node.storage.partial_downloads import SUFFIX, PartialWriter
+from ariacluster_node.storage.partial_downloads import PartialWriter
 from ariacluster_node.storage.published_files import FileList, delete_published
 from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.receipts import ReceiptBatches
@@ -20,9 +20,6 @@ from ariacluster_node.storage.safe_paths import DATA, list_tree, remove, sync_pa
 
 _DISCARDED = "gone"
 """Name of the data folder while it is being removed."""
-
-_HEAD_BYTES = 512
-"""Enough to recognize a web page."""
 
 T = TypeVar("T")
 W = TypeVar("W", OpenRequest, str)
@@ -96,9 +93,6 @@ class LocalDownloadStorage:
         return await _in_thread(
             "storage.cannot_read", lambda: partial_downloads.read(self._existing_data(task_id), file, offset, length)
         )
-
-    async def read_heads(self, task_ids: Sequence[str]) -> dict[str, bytes]:
-        return await asyncio.to_thread(lambda: {task_id: self._head(task_id) for task_id in task_ids})
 
     async def begin_receiving(self, task_id: str, partial: Partial) -> None:
         await asyncio.to_thread(partial_downloads.check_listing, partial)
@@ -244,18 +238,6 @@ class LocalDownloadStorage:
     def _partial(self, task_id: str) -> Partial | None:
         data = self._folder.data_of(task_id)
         return partial_downloads.describe(data) if data else None
-
-    def _head(self, task_id: str) -> bytes:
-        """Return the first bytes of a single file. Empty if there are several, or if it is unreadable."""
-        try:
-            data = self._folder.data_of(task_id)
-            found = [entry for entry in os.scandir(data) if not entry.name.endswith(SUFFIX)] if data else []
-            if len(found) != 1 or not found[0].is_file(follow_symlinks=False):
-                return b""
-            with open(found[0].path, "rb") as file:
-                return file.read(_HEAD_BYTES)
-        except (OSError, Unavailable):
-            return b""
 
     def _existing_data(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)

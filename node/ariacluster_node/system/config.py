@@ -109,7 +109,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = ""
     proxy: Annotated[
         str,
-        describe("HTTP proxy for downloads: [http://][USER:PASSWORD@]HOST[:PORT]. Default: $http_proxy and the like."),
+        describe(
+            "Proxy for downloads: [http|https|socks5h://][USER:PASSWORD@]HOST[:PORT]. Default: $https_proxy and the like."
+        ),
     ] = ""
     ca_certificate: Annotated[
         str, describe("File with further CA certificates (PEM), to download from servers with their own certificates.")

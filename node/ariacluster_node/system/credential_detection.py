@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.url_parser import decoded, lower, split
@@ -27,7 +28,7 @@ _URL_IN_TEXT = re.compile(r'\b[A-Za-z][A-Za-z0-9+.-]{0,15}:(?://|\?)[^\s"\\]+')
 
 _LOGIN = re.compile(r"\A(\s*+(?:[A-Za-z][A-Za-z0-9+.-]*+:)?//|)([^/?#]*)@")
 
-_LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z]++://)?)([^/]*)@")
+_LOGIN_OF_PROXY = re.compile(r"\A((?:[a-z0-9]++://)?)([^/]*)@")
 """aria2 also accepts proxies without a scheme."""
 
 _QUERY_FIELD = re.compile(r"(?<=[?&;#])(?:([^=&;#?]++)=([^&;#]+)|[^&;#?]++)")
@@ -49,7 +50,7 @@ PUBLIC_HEADERS = frozenset(
 LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"})
 
 ROUTE_OPTIONS = frozenset(
-    {"all-proxy", "http-proxy", "https-proxy", "ftp-proxy", "no-proxy", "ssh-host-key-md", "bt-tracker"}
+    {"all-proxy", "http-proxy", "https-proxy", "ftp-proxy", "no-proxy", "ssh-host-key-md", "bt-tracker", TRUSTED_HOSTS}
 )
 """Options that decide which other machines can read a request. An empty one counts, too: it replaces that of the node.
 Tasks can't set `check-certificate`."""

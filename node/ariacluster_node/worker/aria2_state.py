@@ -158,7 +158,7 @@ class Aria2State:
             checksum=spec.checksum,
             connections=task.connections,
             local_servers=self._local_servers(task),
-            is_retry=task.failed_attempts > 0,
+            size=task.size,
         )
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind, Result, Task, name_of
+from ariacluster.domain.task import Result, Task, name_of
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
@@ -40,10 +40,9 @@ def aria2_crashed(task: Task, crashes: int) -> Fail:
     return attempt_failed(task, 0, message(retry.CRASHED_ARIA2, n=crashes), at_fault=True)
 
 
-def got_web_page(task: Task, *, fetched: int = 0) -> Fail:
-    """Build the failure of a task whose link returns a web page instead of the file."""
-    reason = message("failure.web_page", name=name_of(task))
-    return attempt_failed(task, 0, reason, kind=FailureKind.LINK, fetched=fetched)
+def got_web_page(task: Task, text: str) -> Fail:
+    """Build the failure of a task whose link returns a web page instead of the file. `text`: the page's title."""
+    return attempt_failed(task, retry.WEB_PAGE, message("failure.web_page", name=name_of(task), text=text))
 
 
 def filled_disk(task: Task, fetched: int) -> Fail:
@@ -52,13 +51,10 @@ def filled_disk(task: Task, fetched: int) -> Fail:
     return attempt_failed(task, DISK_FULL, reason, permanent=True)
 
 
-def download_failed(task: Task, download: Download, *, unreachable: bool | None = None) -> Fail:
-    """Build the failure of a download that ended in an error. `unreachable`: whether all its origin servers refuse connections
-    from here; None if that wasn't checked."""
+def download_failed(task: Task, download: Download) -> Fail:
+    """Build the failure of a download that ended in an error."""
     cause = cause_of(download)
-    if unreachable is not None and unreachable != (cause.kind is FailureKind.UNREACHABLE):
-        cause = retry.REFUSED if unreachable else retry.CAUSES[1]
-    reason = _size_mismatch(download) or cause.message
+    reason = cause.message
     if parse(download.error_message):  # found by the node, not by aria2
         reason = download.error_message
     elif download.error_message:
@@ -67,7 +63,7 @@ def download_failed(task: Task, download: Download, *, unreachable: bool | None 
         task,
         download.error_code,
         reason,
-        kind=cause.kind,
+        kind=download.error_kind or cause.kind,
         retry_after=download.retry_after,
         fetched=download.completed,
     )
@@ -78,14 +74,6 @@ def copy_failed(task: Task, download: Download) -> Fail | UseOrigin:
     if task.spec.copy_of is None and download.error_code == retry.COPY_FAILED:
         return UseOrigin(task.id, task.attempt, "failure.copy")
     return attempt_failed(task, download.error_code, download.error_message, fetched=download.completed)
-
-
-def _size_mismatch(download: Download) -> str:
-    """Explain that the origin's file differs in size from the Metalink or the partial download. Empty if that isn't the
-    cause: without range support aria2 uses the same code, but then it has fetched something."""
-    if download.error_code != retry.CANNOT_RESUME or download.completed or not download.total:
-        return ""
-    return message("failure.size", size=download.total)
 
 
 def attempt_completed(task: Task, receipt: Receipt, validator: str = "") -> Complete:

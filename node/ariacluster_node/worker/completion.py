@@ -12,7 +12,6 @@ from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
-from ariacluster_node.aria2 import error_pages
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
@@ -24,8 +23,8 @@ from ariacluster_node.worker.attempt_results import (
     got_web_page,
     outcome_of,
 )
+from ariacluster_node.worker.background_checks import CheckKind
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.origin_checks import CheckKind
 from ariacluster_node.worker.reconcile import PublishFiles, ReportCompleted, content_hash
 
 log = structlog.get_logger()
@@ -72,9 +71,8 @@ class Completion:
         """Publish complete downloads. Large files are flushed to disk in the background first, which can take many
         seconds."""
         claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
-        tasks = [task for task in claimed if self._is_ready(task)]
-        pages = await self._reject_pages(tasks)
-        tasks = [task for task in tasks if task.id not in pages]
+        pages = await self._reject_pages(claimed)
+        tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         seeding = {task.id for task in tasks if self._seeds(task)}
         requests = [
             PublishRequest(t.id, t.attempt, t.spec.dir, content_hash(t.spec), t.id in seeding, self._file_name(t))
@@ -129,23 +127,15 @@ class Completion:
 
     async def _reject_pages(self, tasks: Sequence[Task]) -> dict[str, Outcome]:
         """Delete downloads that are web pages instead of the wanted files. Return their failures."""
-        sizes = {task.id: download.total for task in tasks if (download := self._aria2.downloads.get(task.id))}
-        uncertain = [
-            task
-            for task in tasks
-            if error_pages.may_be_page(task, sizes.get(task.id, error_pages.PAGE_BYTES))
-            and is_one_file(task.spec)
-            and not task.source
-        ]
-        heads = await self._storage.read_heads([task.id for task in uncertain]) if uncertain else {}
-        pages = [task for task in uncertain if error_pages.is_page(task, sizes[task.id], heads.get(task.id, b""))]
+        titles = {task.id: one.page for task in tasks if (one := self._aria2.downloads.get(task.id)) and one.page}
+        pages = [task for task in tasks if task.id in titles]
         failures: dict[str, Outcome] = {}
         for task, error in zip(pages, await self._aria2.remove_all([task.id for task in pages]), strict=True):
             if error is None:
                 [error] = await self._storage.discard_all([task.id])
             if error is None:
                 self._staging.entries.pop(task.id, None)
-            failures[task.id] = error or [got_web_page(task)]
+            failures[task.id] = error or [got_web_page(task, titles[task.id])]
         return failures
 
     def _is_due(self, task: Task) -> bool:

@@ -7,9 +7,9 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.worker.aria2_state import Aria2State
+from ariacluster_node.worker.background_checks import BackgroundChecks
 from ariacluster_node.worker.handoff import HandoffTarget
 from ariacluster_node.worker.health import HealthMonitor
-from ariacluster_node.worker.origin_checks import BackgroundChecks
 from ariacluster_node.worker.staging_index import StagingIndex
 
 

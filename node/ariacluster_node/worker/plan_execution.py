@@ -7,31 +7,27 @@ from typing import Any, NamedTuple
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FailureKind, Task, TaskState
-from ariacluster.domain.task_validation import is_document, is_one_file
+from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
-from ariacluster_node.aria2 import error_pages
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
-from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
+from ariacluster_node.system.credential_detection import redact_message
 from ariacluster_node.worker.aria2_state import PreparedTask
 from ariacluster_node.worker.attempt_results import (
     Outcome,
-    cause_of,
     copy_failed,
     download_failed,
     file_info_command,
     filled_disk,
-    got_web_page,
-    outcome_of,
 )
+from ariacluster_node.worker.background_checks import CheckKind, is_up_to_date
 from ariacluster_node.worker.completion import Completion
 from ariacluster_node.worker.context import WorkerContext
-from ariacluster_node.worker.origin_checks import CheckKind, file_changed, is_up_to_date, link_expired
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -50,10 +46,6 @@ from ariacluster_node.worker.reconcile import (
 )
 
 log = structlog.get_logger()
-
-AMBIGUOUS_ERRORS = frozenset({1, 2, 6, 8, retry.UNKNOWN_HOST, retry.NO_CONNECTION})
-"""aria2's error codes that have several possible causes: the server or the network is down, the server rejects this one
-file, or it returns a page in its place."""
 
 
 class PlanResult(NamedTuple):
@@ -76,8 +68,7 @@ class ActionRunner:
         self._health = context.health
         self._checks = context.checks
         self._handoffs = context.handoffs
-        self._resumed: dict[str, str | None] = {}
-        """The name of the partial file by task; None for torrents and Metalinks."""
+        self._resumed: set[str] = set()
         self._suspects: dict[str, float] = {}
         """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
         self._handoffs.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
@@ -98,8 +89,7 @@ class ActionRunner:
 
     def keep_only(self, wanted: Iterable[str]) -> None:
         """Forget all tasks except these."""
-        kept = set(wanted)
-        self._resumed = {task_id: name for task_id, name in self._resumed.items() if task_id in kept}
+        self._resumed.intersection_update(wanted)
         self._completion.forget_deleted()
 
     async def carry_out(self, plan: Sequence[Action]) -> PlanResult:
@@ -169,30 +159,15 @@ class ActionRunner:
         started: list[AddDownload] = []
         for task, discard_existing in actions:
             outcomes[task.id] = []
-            resumes = not discard_existing and task.id in self._staging.entries and bool(task.size or task.validator)
             if task.source:
                 may_copy, outcomes[task.id] = self._confirm_source(task)
                 if not may_copy:
                     continue
-            elif resumes:
-                answer = self._checks.result(CheckKind.START, task)
-                if answer is None:
-                    continue
-                if link_expired(task, answer.probe):
-                    outcomes[task.id] = [got_web_page(task)]
-                    continue
-                if (probe := answer.probe) and file_changed(task, probe):
-                    log.warning("file changed at origin", task=task.id, size=probe.size, validator=probe.validator)
-                    discard_existing, outcomes[task.id] = True, [file_info_command(task, probe.size, probe.validator)]
             started.append(AddDownload(task, discard_existing))
         for (task, _), outcome in zip(started, await self._start_downloads(started), strict=True):
             commands = outcomes[task.id]
             assert isinstance(commands, list)
-            if not isinstance(outcome, AriaClusterError):
-                outcomes[task.id] = commands + outcome
-            elif not isinstance(outcome, Unavailable) or not commands:
-                outcomes[task.id] = outcome
-            # Otherwise keep the commands: the deleted data must be reported, or it would be deleted again.
+            outcomes[task.id] = outcome if isinstance(outcome, AriaClusterError) else commands + outcome
         return outcomes
 
     def _confirm_source(self, task: Task) -> tuple[bool, list[Command]]:
@@ -225,14 +200,13 @@ class ActionRunner:
                 outcomes[task.id] = folder if faulty else [attempt_failed(task, IO_ERROR, folder.message)]
                 continue
             self._staging.entries[task.id] = StagingFolder(None)
-            self._resumed.pop(task.id, None)
+            (self._resumed.add if task.id in resumes else self._resumed.discard)(task.id)
             try:
-                if task.id in resumes:
-                    self._resumed[task.id] = await self._current_file_name(task)
+                ready.append(
+                    PreparedTask(task, folder, await self._current_file_name(task) if task.id in resumes else None)
+                )
             except AriaClusterError as error:
                 outcomes[task.id] = error
-                continue
-            ready.append(PreparedTask(task, folder, self._resumed.get(task.id)))
         ready = [prepared for prepared in ready if self._replica.is_assigned_here(prepared.task)]
         errors = await self._aria2.add_all(ready) if ready else []
         for (task, *_), refusal in zip(ready, errors, strict=True):
@@ -273,26 +247,15 @@ class ActionRunner:
 
     async def _report_started(self, actions: Sequence[ReportStarted]) -> list[Outcome]:
         withdrawn = self._withdraw_too_large(actions)
-        return [withdrawn.get(action.task.id) or await outcome_of(self._start_commands(action)) for action in actions]
+        return [withdrawn.get(action.task.id) or [self._start_command(action)] for action in actions]
 
-    async def _start_commands(self, action: ReportStarted) -> list[Command]:
+    def _start_command(self, action: ReportStarted) -> Start:
         task, size = action
-        is_new = task.state is TaskState.QUEUED and not task.source
-        differs = (
-            is_new and bool(size and task.size and size != task.size) and not any(map(is_document, task.spec.urls))
-        )
-        if differs and self._resumed.get(task.id):
-            log.warning("file changed at origin", task=task.id, size=size, begun_with=task.size)
-            await self._aria2.remove(task.id)
-            [outcome] = await self._start_downloads([AddDownload(task, discard_existing=True)])
-            if isinstance(outcome, AriaClusterError):
-                raise outcome
-            return [file_info_command(task, size), *outcome]
-        if differs and error_pages.may_be_page(task, size):
-            size = task.size  # keep the expected size: `Completion` needs it to recognize an error page
+        if (download := self._aria2.downloads.get(task.id)) and download.page:
+            size = task.size  # the next attempt needs the expected size to recognize the page again
         if task.spec.document is not None:
             size = max(size, task.size)  # aria2 counts only the started files of a Metalink
-        return [Start(task.id, task.attempt, size)]
+        return Start(task.id, task.attempt, size)
 
     def _withdraw_too_large(self, actions: Sequence[ReportStarted]) -> dict[str, list[Command]]:
         """Give new tasks back whose files don't fit beside those of the others. The leader did not know their sizes."""
@@ -315,19 +278,6 @@ class ActionRunner:
             withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
         return withdrawn
 
-    def validator_commands(self, tasks: Iterable[Task]) -> list[Command]:
-        """Record which version of its file each download began with, so that it is never resumed with another one."""
-        return [
-            file_info_command(task, 0, download.validator)
-            for task in tasks
-            if (download := self._aria2.downloads.get(task.id))
-            and download.status in ("active", "error")
-            and task.size in (0, download.total)  # a response of another size may be an error page
-            and download.validator not in ("", task.validator)
-            and self._aria2.attempts.get(task.id) == task.attempt
-            and not (task.validator and task.id in self._resumed)
-        ]
-
     # -- hand-off -------------------------------------------------------------------------------------------------
 
     async def _start_transfers(self, actions: Sequence[StartTransfer]) -> list[Outcome]:
@@ -335,11 +285,11 @@ class ActionRunner:
 
     def _start_transfer(self, task: Task) -> list[Command]:
         if task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
-            answer = self._checks.result(CheckKind.FAULT, task)
+            answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
                 return []
             if answer.unreachable:  # this node couldn't continue the download either
-                return [attempt_failed(task, 1, retry.REFUSED.message, kind=FailureKind.UNREACHABLE)]
+                return [attempt_failed(task, retry.NO_CONNECTION, "failure.unreachable")]
         if self._replica.is_assigned_here(task):
             self._handoffs.begin(task)
             self._staging.entries[task.id] = StagingFolder(None)
@@ -364,17 +314,17 @@ class ActionRunner:
             return [copy_failed(task, download)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
-        unreachable = None
-        seems_unreachable = cause_of(download).kind is FailureKind.UNREACHABLE and len(origins_of(task.spec)) <= 1
-        if download.error_code in AMBIGUOUS_ERRORS and not seems_unreachable:
-            answer = self._checks.result(CheckKind.FAULT, task)
-            if answer is None:
-                return []
-            if link_expired(task, answer.probe):
-                return [got_web_page(task, fetched=download.completed)]
-            unreachable = answer.unreachable
-        log.warning("attempt failed", task=task.id, code=download.error_code, aria2=to_text(download.error_message))
-        return [download_failed(task, download, unreachable=unreachable)]
+        if download.error_code == retry.FILE_CHANGED:
+            # A new attempt also ends the readers and copies that follow the old version.
+            log.warning("file changed at origin", task=task.id)
+            return [Withdraw(task.id, task.attempt, download.error_message, discard=True)]
+        log.warning(
+            "attempt failed",
+            task=task.id,
+            code=download.error_code,
+            reason=to_text(redact_message(download.error_message)),
+        )
+        return [download_failed(task, download)]
 
     async def _delete_staging(self, actions: Sequence[DeleteStaging]) -> list[Outcome]:
         errors = await self._storage.discard_all([action.task_id for action in actions])

@@ -35,7 +35,7 @@ SERVERS: dict[str, dict[str, int | str]] = {
 
 async def run_aria2c(folder: Path, *sources: str | Path) -> None:
     program = await locate()
-    command: list[str | Path] = [program.path, *program.flags, "--no-conf", "--force-sequential", "-j20", "-d", folder]
+    command: list[str | Path] = [program.path, "--no-conf", "--force-sequential", "-j20", "-d", folder]
     async with processes.running([*command, *sources], folder.parent / "logs") as aria2c:
         assert await aria2c.wait(timeout=60) == 0
 

@@ -161,7 +161,7 @@ async def test_tracker_of_a_magnet_link_gets_no_cookies_of_other_tasks(cluster: 
         task = await submit(node, url=f"magnet:?xt=urn:btih:{'b' * 40}&tr={site.url('/bytes/100/announce')}")
         await until(lambda: site.seen.get("/bytes/100/announce"), "the tracker is asked", timeout=60)
         await node.call("DELETE", f"/tasks/{task}")
-        assert site.seen["/bytes/100/announce"][0].get("Cookie") == "_=1"
+        assert site.seen["/bytes/100/announce"][0].get("Cookie") is None
 
 
 @pytest.mark.parametrize("way", ["proxy", "port", "same server", "earlier", "other host"])

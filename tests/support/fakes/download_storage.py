@@ -90,10 +90,6 @@ class FakeDownloadStorage:
             raise Unavailable(f"{file.path} has no such bytes any more.")
         return held[offset : offset + length]
 
-    async def read_heads(self, task_ids: Sequence[str]) -> dict[str, bytes]:
-        there = {task_id: list(self.staging.get(task_id, {}).values()) for task_id in task_ids}
-        return {task_id: data[0][:512] if len(data) == 1 else b"" for task_id, data in there.items()}
-
     async def begin_receiving(self, task_id: str, partial: Partial) -> None:
         self._refuse()
         _check(partial)

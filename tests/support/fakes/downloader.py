@@ -1,6 +1,6 @@
 """An in-memory downloader that the test controls."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 import msgspec
 
@@ -91,6 +91,9 @@ class FakeDownloader:
         return Detail(
             files=files, servers=servers, piece_length=download.total // PIECES, piece_count=PIECES, pieces=pieces
         )
+
+    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+        raise Unavailable("failure.no_resume")
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self.limits, self.slots = limits, limits.slots

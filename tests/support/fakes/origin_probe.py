@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS
-from ariacluster_node.aria2.origin_probe import Probe
+from ariacluster_node.gateway.origin_probe import Probe
 
 
 class FakeOriginProbe:
@@ -34,9 +34,7 @@ class FakeOriginProbe:
         """Unblock waiting and future probes."""
         self._free.set()
 
-    async def probe(
-        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
-    ) -> Probe | None:
+    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         url = _link(spec)
         if url is None or _names_a_document(spec):
             return None

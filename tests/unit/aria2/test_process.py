@@ -23,10 +23,10 @@ from ariacluster_node.aria2.binary import locate
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
-from ariacluster_node.aria2.resolver import Resolver
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
 from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
@@ -50,7 +50,7 @@ async def running(
     program = await locate(environ={"PATH": path})
     settings = Aria2Flags(dht=False, lpd=False, **limits)
     downloader = Aria2Downloader(
-        data, EgressProxy(Resolver().addresses, allow_local=True), flags=settings, aria2c=program.path, timings=timings
+        data, Network(Resolver().addresses, allow_local=True), flags=settings, aria2c=program.path, timings=timings
     )
     await downloader.start()
     try:
@@ -215,7 +215,7 @@ async def test_start_fails_without_a_free_port(
 
 async def test_missing_data_folder(path: str, tmp_path: Path) -> None:
     program = await locate(environ={"PATH": path})
-    downloader = Aria2Downloader(tmp_path / "nothing", EgressProxy(Resolver().addresses), aria2c=program.path)
+    downloader = Aria2Downloader(tmp_path / "nothing", Network(Resolver().addresses), aria2c=program.path)
     with pytest.raises(StartFailed, match="cannot write to its data folder"):
         await downloader.start()
     with pytest.raises(Unavailable):
@@ -227,13 +227,13 @@ OWNER = """
 import asyncio, sys
 from pathlib import Path
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.aria2.egress_proxy import EgressProxy
-from ariacluster_node.aria2.resolver import Resolver
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.aria2.command_line import Aria2Flags
 
 async def main():
     downloader = Aria2Downloader(
-        Path(sys.argv[1]), EgressProxy(Resolver().addresses, allow_local=True),
+        Path(sys.argv[1]), Network(Resolver().addresses, allow_local=True),
         flags=Aria2Flags(dht=False, lpd=False), aria2c=Path(sys.argv[2]),
     )
     await downloader.start()

@@ -13,8 +13,8 @@ from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Ta
 from ariacluster.messages import to_text
 from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
-from ariacluster_node.aria2.origin_probe import Probe
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
+from ariacluster_node.state import retry
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
@@ -36,12 +36,11 @@ from ariacluster_node.state.commands import (
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import PublishRequest, Receipt
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.worker import completion, health, origin_checks, staging_index
+from ariacluster_node.worker import completion, health, staging_index
 from ariacluster_node.worker import worker as worker_module
 from ariacluster_node.worker.attempt_results import aria2_crashed
 from tests.support import processes
 from tests.support.control_file import control_file
-from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
 from tests.support.single_calls import publish
 
@@ -195,7 +194,7 @@ async def test_failure_has_message_and_code(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.downloader.fail(A, 22, "The response status is not successful. status=503")
+        node.downloader.fail(A, retry.OVERLOADED)
         await until(lambda: node.status_of(A)() == "pending")
     [failure] = node.task(A).failures
     assert (failure.code, failure.kind, failure.attempt) == (22, FailureKind.THROTTLED, 1)
@@ -744,9 +743,8 @@ async def test_slots_and_limits_come_from_state(site: FakeSite) -> None:
 URL = SPEC.urls[0]
 
 
-async def resumed(site: FakeSite, node: SiteNode, origins: FakeOriginProbe, size: int, validator: str = '"1"') -> None:
+async def resumed(site: FakeSite, node: SiteNode, size: int, validator: str = '"1"') -> None:
     """Start a task with a file of that size, pause it, and assign it to the same node again."""
-    origins.otherwise = None
     await site.commit(Submit(A, SPEC), SetFileInfo(A, size, validator), Assign(A, 1, node.me.id, ""))
     await until(lambda: node.status_of(A)() == "downloading")
     partly(node, A)
@@ -755,75 +753,22 @@ async def resumed(site: FakeSite, node: SiteNode, origins: FakeOriginProbe, size
     await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
 
 
-def probe_result(status: int = 200, size: int = 0, validator: str = "") -> Probe:
-    return Probe(status=status, size=size, validator=validator)
-
-
-@pytest.mark.parametrize(
-    ("answer", "continues"),
-    [
-        (None, True),
-        (probe_result(size=10, validator='"1"'), True),
-        (probe_result(), True),
-        (probe_result(404, 1, '"404"'), True),
-        (probe_result(503, 1), True),
-        (probe_result(size=11), False),
-        (probe_result(validator='"2"'), False),
-        (probe_result(size=10, validator='"2"'), False),
-        (probe_result(206, 11, '"1"'), False),
-    ],
-)
-async def test_partial_file_is_resumed_unless_origin_changed(
-    site: FakeSite, answer: Probe | None, continues: bool
-) -> None:
+async def test_partial_file_is_resumed_without_asking_its_server(site: FakeSite) -> None:
     [node] = await site.up("a")
-    origins = node.origin_probe
-    origins.answers[URL] = answer
     async with working(node):
-        await resumed(site, node, origins, 10)
+        await resumed(site, node, 10)
         await until(lambda: A in node.downloader.jobs and node.status_of(A)() == "downloading")
-        assert node.storage.staging[A].get("file.bin") == (b"123" if continues else None)
-        assert origins.asked == [URL], "once, and not before there was something"
-        if not continues and answer:
-            await until(lambda: node.task(A).size == (answer.size or 10))
-            assert node.task(A).validator == (answer.validator or '"1"')
+    assert (node.storage.staging[A]["file.bin"], node.origin_probe.asked) == (b"123", [])
 
 
-async def test_slow_server_delays_only_its_task(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_partial_file_of_another_version_is_dropped_without_a_failure(site: FakeSite) -> None:
     [node] = await site.up("a")
-    origins = node.origin_probe
     async with working(node):
-        origins.hold()
-        await resumed(site, node, origins, 10)
-        await until(lambda: origins.in_flight == 1)
-        await downloading(site, node, B)
-        assert A not in node.downloader.jobs
-        origins.unblock()
-        await until(lambda: A in node.downloader.jobs)
-
-
-async def test_silent_server_is_ignored(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(origin_checks, "CHECK_TIMEOUT_S", 0.05)
-    [node] = await site.up("a")
-    origins = node.origin_probe
-    async with working(node):
-        origins.hold()
-        await resumed(site, node, origins, 10)
-        await until(lambda: A in node.downloader.jobs)
-    assert node.storage.staging[A]["file.bin"] == b"123"
-
-
-async def test_server_is_not_asked_without_partial_file_or_known_size(site: FakeSite) -> None:
-    [node] = await site.up("a")
-    origins = node.origin_probe
-    async with working(node):
-        await site.commit(Submit(A, SPEC), SetFileInfo(A, 10, '"1"'), Assign(A, 1, node.me.id, ""))
-        await until(lambda: node.status_of(A)() == "downloading")
-        await site.commit(Pause(A))
-        await until(lambda: not node.downloader.jobs)
-        await site.commit(Resume(A), Assign(A, 2, node.me.id, ""))
-        await until(lambda: len(node.downloader.added) == 2)
-    assert origins.asked == []
+        await resumed(site, node, 10)
+        await until(lambda: A in node.downloader.jobs and node.status_of(A)() == "downloading")
+        node.downloader.fail(A, retry.FILE_CHANGED)
+        await until(lambda: node.status_of(A)() == "pending" and A not in node.storage.staging)
+    assert (node.task(A).failures, node.task(A).not_before) == ((), 0)
 
 
 async def test_file_that_does_not_fit_beside_another_is_given_back(site: FakeSite) -> None:
@@ -860,20 +805,6 @@ async def test_growing_size_is_reported_in_steps(site: FakeSite) -> None:
     assert len(node.downloader.added) == 1
 
 
-async def test_size_that_differs_from_partial_file_restarts_download(site: FakeSite) -> None:
-    """The file changed and no probe detected it. Resuming would mix two files."""
-    [node] = await site.up("a")
-    origins = node.origin_probe
-    async with working(node):
-        await resumed(site, node, origins, 10)
-        node.downloader.on_add = lambda job: node.downloader.progress(job.gid, 3, 12)
-        await until(lambda: node.status_of(A)() == "downloading" and node.task(A).attempt == 2)
-        await rounds(node)
-    assert node.task(A).size == 12
-    assert len(node.downloader.added) == 3, "once more, and only once"
-    assert node.storage.staging[A] == {}
-
-
 async def test_document_size_differs_from_its_content(site: FakeSite) -> None:
     [node] = await site.up("a")
     spec = TaskSpec(urls=("http://origin/x.torrent?key=1",))
@@ -895,7 +826,7 @@ async def test_retry_after_of_server_is_reported(site: FakeSite, not_before: int
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.downloader.fail(A, 22, "The response status is not successful. status=503", retry_after=not_before)
+        node.downloader.fail(A, retry.OVERLOADED, retry_after=not_before)
         await until(lambda: node.status_of(A)() == "pending")
     assert node.task(A).not_before == site.clock.now() + not_before
     assert node.task(A).failed_attempts == 0

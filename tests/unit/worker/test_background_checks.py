@@ -4,15 +4,15 @@ import pytest
 
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import is_document
-from ariacluster_node.aria2.origin_probe import Probe
-from ariacluster_node.worker import origin_checks
-from ariacluster_node.worker.origin_checks import BackgroundChecks, CheckKind, CheckResult, file_changed
+from ariacluster_node.gateway.origin_probe import Probe
+from ariacluster_node.worker import background_checks
+from ariacluster_node.worker.background_checks import BackgroundChecks, CheckKind, CheckResult
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.site import until
 
 URL = "http://origin/file.bin"
-PROBE = Probe(status=200, size=7)
+PROBE = Probe(size=7)
 
 
 def row(number: int = 1, *urls: str, attempt: int = 1, size: int = 0, validator: str = "") -> Task:
@@ -54,7 +54,7 @@ async def test_unwanted_checks_are_cancelled() -> None:
 
 
 async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(origin_checks, "MAX_CONCURRENT_CHECKS", 3)
+    monkeypatch.setattr(background_checks, "MAX_CONCURRENT_CHECKS", 3)
     origins = FakeOriginProbe({URL: PROBE})
     asking = BackgroundChecks(origins, FakeDownloadStorage())
     async with asyncio.TaskGroup() as group:
@@ -65,25 +65,6 @@ async def test_number_of_concurrent_checks_is_limited(monkeypatch: pytest.Monkey
         await until(lambda: len(origins.asked) == 10 and not origins.in_flight)
         assert [asking.result(CheckKind.SOURCE, task) for task in tasks] == [CheckResult(PROBE)] * 10
     assert origins.most == 3
-
-
-@pytest.mark.parametrize(
-    ("task", "probe", "another"),
-    [
-        (row(size=7, validator="a"), None, False),
-        (row(size=7, validator="a"), Probe(status=200, size=7, validator="a"), False),
-        (row(size=7, validator="a"), Probe(status=200), False),
-        (row(), Probe(status=200, size=8, validator="b"), False),
-        (row(size=7, validator="a"), Probe(status=200, size=8, validator="a"), True),
-        (row(size=7, validator='etag:"a"'), Probe(status=200, size=8, validator='etag:"a"'), False),
-        (row(size=7, validator="a"), Probe(status=200, size=7, validator="b"), True),
-        (row(size=7), Probe(status=206, size=8, validator="b"), True),
-        (row(size=7), Probe(status=404, size=8), False),
-        (row(size=7), Probe(status=302, size=8), False),
-    ],
-)
-def test_changed_file_is_detected(task: Task, probe: Probe | None, another: bool) -> None:
-    assert file_changed(task, probe) is another
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,4 @@
-"""Slow checks beside the worker's rounds: has a file changed at its origin, has its link expired, has it reached the disk?
-
-A link is requested only if some node has bytes of its file. Until then aria2 makes all requests, because any link may work
-only once.
-"""
+"""Slow checks beside the worker's rounds: is a copy up to date, can a server be reached, has a file reached the disk?"""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -13,9 +9,8 @@ import structlog
 
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.domain.task_validation import is_document
-from ariacluster_node.aria2 import error_pages, http_validators
-from ariacluster_node.aria2.origin_probe import OriginProbe, Probe
+from ariacluster_node.gateway import versions
+from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest
 from ariacluster_node.worker.reconcile import content_hash
@@ -23,7 +18,7 @@ from ariacluster_node.worker.reconcile import content_hash
 log = structlog.get_logger()
 
 CHECK_TIMEOUT_S = 5.0
-"""Seconds to wait for a server. Without an answer, the task continues unchecked."""
+"""Seconds to wait for a server. Without an answer, the task downloads its file itself."""
 
 MAX_CONCURRENT_CHECKS = 16
 """Concurrent checks that send requests."""
@@ -32,9 +27,8 @@ MAX_CONCURRENT_CHECKS = 16
 class CheckKind(Enum):
     """Purpose of a check."""
 
-    START = "has the file changed since the partial download?"
     SOURCE = "is the file still the one that another task downloaded?"
-    FAULT = "are the servers reachable, and do they still have the file?"
+    SERVERS = "are the servers reachable?"
     DISK = "has the file been flushed to disk?"
 
 
@@ -52,13 +46,9 @@ class DecryptingOriginProbe:
         self._origin_probe = origin_probe
         self._credentials = credentials
 
-    async def probe(
-        self, spec: TaskSpec, *, skip_head: bool = False, local_servers: tuple[str, ...] = ()
-    ) -> Probe | None:
+    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         try:
-            return await self._origin_probe.probe(
-                self._credentials.decrypt(spec), skip_head=skip_head, local_servers=local_servers
-            )
+            return await self._origin_probe.probe(self._credentials.decrypt(spec), local_servers=local_servers)
         except AriaClusterError as error:
             log.info("origin check skipped", reason=error.detail)
             return None
@@ -117,57 +107,22 @@ class BackgroundChecks:
             if kind is CheckKind.DISK:
                 await self._storage.sync(PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec)))
                 return CheckResult(None)
-            if kind is CheckKind.FAULT:
+            if kind is CheckKind.SERVERS:
                 async with self._slots:
                     unreachable = await self._origin_probe.is_unreachable(
                         task.spec, local_servers=self._local_servers(task)
                     )
-                    return CheckResult(None if unreachable else await self._probe_partial(task), unreachable)
+                    return CheckResult(None, unreachable)
             async with asyncio.timeout(CHECK_TIMEOUT_S), self._slots:
-                if kind is CheckKind.START:
-                    return CheckResult(await self._probe_partial(task))
                 return CheckResult(await self._origin_probe.probe(task.spec, local_servers=self._local_servers(task)))
         except (TimeoutError, AriaClusterError):
             return CheckResult(None)
         except Exception as error:
             return error  # raised here, it would end the task group with all other checks
 
-    async def _probe_partial(self, task: Task) -> Probe | None:
-        """Return what aria2 would get for the link; None if there is no partial file to protect."""
-        if await self._storage.current_file_name(task.id) is None:
-            return None
-        return await self._origin_probe.probe(task.spec, skip_head=True, local_servers=self._local_servers(task))
-
-
-def has_file_info(probe: Probe | None) -> bool:
-    """Return whether the server answered with the file's properties (2xx)."""
-    return probe is not None and 200 <= probe.status < 300
-
-
-def file_changed(task: Task, probe: Probe | None) -> bool:
-    """Return whether the file at the origin differs from the one the task started to download."""
-    if probe is None or not has_file_info(probe):
-        return False
-    if probe.validator.startswith("etag:") and probe.validator == task.validator:
-        return False  # the size may differ: the URL leads to a Metalink, and the task has the size of its content
-    if probe.size and task.size and probe.size != task.size:
-        return True
-    return http_validators.differ(
-        task.validator, probe.validator, same_size=bool(task.size and probe.size == task.size)
-    )
-
 
 def is_up_to_date(source: Task | None, probe: Probe) -> bool:
     """Return whether the origin confirms that it still has the file that the completed task `source` downloaded."""
-    if source is None or source.result is None or not has_file_info(probe):
+    if source is None or source.result is None:
         return False
-    return probe.size == source.result.total_bytes and http_validators.match(source.validator, probe.validator)
-
-
-def link_expired(task: Task, probe: Probe | None) -> bool:
-    """Return whether the link returns a web page or nothing now, instead of the file."""
-    if probe is None or any(map(is_document, task.spec.urls)):
-        return False
-    return probe.is_empty or (
-        has_file_info(probe) and error_pages.replaces(task, probe.media_type, probe.size, redirected=probe.redirected)
-    )
+    return probe.size == source.result.total_bytes and versions.match(source.validator, probe.validator)

@@ -1,7 +1,6 @@
-"""aria2 behind the egress proxy. Here 127.0.0.2 is the machine's own address, and 127.0.0.1 one in the network."""
+"""aria2 behind the gateway. Here 127.0.0.2 is the machine's own address, and 127.0.0.1 one in the network."""
 
 import asyncio
-import base64
 import contextlib
 import gzip
 import hashlib
@@ -18,13 +17,13 @@ import pytest
 from aiohttp import web
 
 from ariacluster.domain.metalink import V4
-from ariacluster_node.aria2 import egress_proxy as egress_module
-from ariacluster_node.aria2 import egress_tunnel
 from ariacluster_node.aria2.command_line import Aria2Flags
 from ariacluster_node.aria2.document_file import DocumentFile, file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.aria2.egress_proxy import EgressProxy
 from ariacluster_node.aria2.interface import Download, Job
+from ariacluster_node.gateway import network as network_module
+from ariacluster_node.gateway import server as server_module
+from ariacluster_node.gateway.network import Network
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 from tests.support import ports
 from tests.support.processes import until
@@ -42,7 +41,7 @@ SECRETS: dict[str, Any] = {"header": "X-Token: secret", "http_user": "ada", "htt
 
 
 class Bench:
-    """aria2c behind the egress proxy, an origin in the network, and a private service on the machine.
+    """aria2c behind the gateway, an origin in the network, and a private service on the machine.
 
     `requests`: paths requested from the private service.
     """
@@ -53,6 +52,12 @@ class Bench:
         self.downloader, self.origin, self._folder = downloader, origin, folder
         self.private_port = private_port
         self.requests = requests
+
+    @property
+    def gateway_address(self) -> tuple[str, int]:
+        assert self.downloader._gateway._server is not None
+        host, port = self.downloader._gateway._server.sockets[0].getsockname()
+        return host, port
 
     async def download(self, *urls: str, document: DocumentFile | None = None, **options: str) -> Download:
         """Return the download when it has ended. Raises the error of aria2."""
@@ -72,7 +77,7 @@ class Bench:
 
 @pytest.fixture
 async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Bench]:
-    monkeypatch.setattr(egress_module, "is_local", lambda address: address == LOCAL)
+    monkeypatch.setattr(network_module, "is_local", lambda address: address == LOCAL)
 
     async def look_up(host: str) -> list[str]:
         lookups.append(host)
@@ -94,7 +99,8 @@ async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     private.router.add_route("*", "/{path:.*}", reveal)
     for name in ("data", "files"):
         (tmp_path / name).mkdir()
-    downloader = Aria2Downloader(tmp_path / "data", flags=Aria2Flags(dht=False, lpd=False), egress=EgressProxy(look_up))
+    network = Network(look_up)
+    downloader = Aria2Downloader(tmp_path / "data", network, flags=Aria2Flags(dht=False, lpd=False))
     async with serving.served(private, LOCAL) as runner, serving_origin() as origin:
         bench = Bench(downloader, origin, tmp_path / "files", serving.port_of(runner), requests)
         await downloader.start()
@@ -102,6 +108,7 @@ async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
             yield bench
         finally:
             await downloader.stop()
+            await network.close()
 
 
 def metalink(*urls: str) -> DocumentFile:
@@ -139,7 +146,7 @@ async def test_local_proxy_is_refused(bench: Bench, proxy: str) -> None:
     assert (download.error_code, bench.requests) == (LOCAL_SERVER, [])
 
 
-async def test_proxy_options_open_no_way_around_the_egress(bench: Bench) -> None:
+async def test_proxy_options_open_no_way_around_the_gateway(bench: Bench) -> None:
     url, proxy = f"http://{LOCAL}:{bench.private_port}/key", bench.origin.url("")
     for options in ({"ftp_proxy": proxy}, {"all_proxy": proxy, "no_proxy": LOCAL}, {"all_proxy": proxy}):
         download = await bench.download(url, document=None, **options)
@@ -153,31 +160,30 @@ async def test_all_connections_go_to_the_address_that_was_checked(bench: Bench) 
 
 
 async def test_failure_to_connect_keeps_its_cause(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(egress_module, "LOOKUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(network_module, "LOOKUP_TIMEOUT_S", 0.5)
     for host, code in {"unknown.test": UNKNOWN_HOST, "silent.test": UNKNOWN_HOST, "cdn.test": NO_CONNECTION}.items():
         assert (await bench.download(f"http://{host}:{ports.free_port()}/")).error_code == code, host
 
 
-async def test_redirect_to_another_server_passes_through_the_egress(bench: Bench, tmp_path: Path) -> None:
+async def test_redirect_to_another_server_passes_through_the_gateway(bench: Bench, tmp_path: Path) -> None:
     path = "/bytes/20000000/file"
     port = bench.origin.url("").rpartition(":")[2]
     bench.origin.expire("/moved", to=f"http://cdn.test:{port}{path}")
     download = await bench.download(bench.origin.url("/moved"))
     assert (download.status, download.completed) == ("complete", 20_000_000)
-    assert (tmp_path / "files" / "file").read_bytes() == bench.origin.body(path)
+    assert (tmp_path / "files" / download.name).read_bytes() == bench.origin.body(path)
 
 
-async def test_egress_serves_only_its_downloads(bench: Bench) -> None:
+async def test_gateway_serves_only_its_downloads(bench: Bench) -> None:
     await bench.download(bench.origin.url("/bytes/6/a"))
-    [listener] = bench.downloader._egress._listeners.values()
-    reader, writer = await asyncio.open_connection(*listener.server.sockets[0].getsockname())
+    reader, writer = await asyncio.open_connection(*bench.gateway_address)
     writer.write(f"CONNECT {urlsplit(bench.origin.url('')).netloc} HTTP/1.1\r\n\r\n".encode())
     assert await reader.read(1) == b""
     writer.close()
 
 
 @pytest.mark.parametrize("scheme", ["uploaded", "behind a link"])
-async def test_torrent_finds_its_tracker_and_web_seed_through_the_egress(
+async def test_torrent_finds_its_tracker_and_web_seed_through_the_gateway(
     bench: Bench, tmp_path: Path, scheme: str
 ) -> None:
     """The web seed has no padding files."""
@@ -200,7 +206,7 @@ async def test_torrent_finds_its_tracker_and_web_seed_through_the_egress(
     assert (tmp_path / "files" / "content" / "b").read_bytes() == (content / "b").read_bytes()
 
 
-async def test_ftp_passes_through_the_egress(bench: Bench, tmp_path: Path) -> None:
+async def test_ftp_passes_through_the_gateway(bench: Bench, tmp_path: Path) -> None:
     (tmp_path / "a").write_text("by FTP")
     async with ftp.origin(tmp_path, tmp_path / "ftp") as server:
         download = await bench.download(f"ftp://cdn.test:{server.port}/a", ftp_user="anonymous", ftp_passwd="secret")
@@ -280,7 +286,7 @@ async def test_web_seed_with_a_login_redirects_without_secrets(bench: Bench, tmp
 async def test_server_that_rejects_an_empty_cookie_gets_none_of_other_downloads(bench: Bench) -> None:
     await bench.download(bench.origin.url("/bytes/6/first", cookies=1))
     assert (await bench.download(bench.origin.url("/bytes/6/a", strict=400))).status == "complete"
-    assert [seen["Cookie"] for seen in bench.origin.seen["/bytes/6/a"]] == ["", "_=1"]
+    assert [seen.get("Cookie") for seen in bench.origin.seen["/bytes/6/a"]] == [None]
 
 
 async def test_redirect_to_a_query_keeps_the_file_name(bench: Bench, tmp_path: Path) -> None:
@@ -384,28 +390,20 @@ async def test_delay_that_a_busy_server_asks_for_is_reported(bench: Bench) -> No
         assert (await bench.download(url)).retry_after == 7_000
 
 
-@pytest.mark.parametrize("limit", ["MAX_SILENT", "MAX_PER_DOWNLOAD", "MAX_TUNNELS"])
+@pytest.mark.parametrize("request_line", ["", "CONNECT any.invalid:80 HTTP/1.1\r\n\r\n"])
 async def test_other_program_has_only_a_share_of_the_connections(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, limit: str
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, request_line: str
 ) -> None:
-    monkeypatch.setattr(egress_tunnel, limit, 20)
-    monkeypatch.setattr(egress_tunnel, "REQUEST_TIMEOUT_S", 600)
-    bench.downloader._egress._limiter = egress_tunnel.TunnelLimiter()
-    async with (
-        bench.downloader._egress.proxies_for({}, ("localhost:1",)) as proxies,
-        contextlib.AsyncExitStack() as stack,
-    ):
-        proxy, readers = urlsplit(proxies["http"]), []
-        login = base64.b64encode(f"{proxy.username}:http".encode()).decode()
-        request = (
-            f"CONNECT {urlsplit(bench.origin.url('/')).netloc} HTTP/1.1\r\nProxy-Authorization: Basic {login}\r\n\r\n"
-        )
+    await bench.download(bench.origin.url("/bytes/1000/first"))
+    monkeypatch.setattr(server_module, "MAX_IDLE", 20)
+    async with contextlib.AsyncExitStack() as stack:
+        readers = []
         for _ in range(50):
-            reader, writer = await asyncio.open_connection(proxy.hostname, proxy.port)
+            reader, writer = await asyncio.open_connection(*bench.gateway_address)
             stack.callback(writer.close)
             readers.append(reader)
-            if limit != "MAX_SILENT":
-                writer.write(request.encode())
+            if request_line:
+                writer.write(request_line.encode())
                 await reader.readuntil(b"\r\n\r\n")
         await until(lambda: sum(reader.at_eof() for reader in readers) == 30, "the oldest are closed")
         assert (await bench.download(bench.origin.url("/bytes/1000/a"))).status == "complete"

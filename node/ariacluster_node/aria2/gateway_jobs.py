@@ -1,0 +1,132 @@
+"""Lead a job through the gateway: replace its HTTP links by the gateway's addresses, and decide on its connections.
+
+A download starts with one connection per link, like plain aria2c. More help if the server throttles each one, but every further
+request may use up the link. aria2 restarts a download whose options change, but not one that gets more URIs. It opens one
+connection per URI, so a download starts with each address once and gets duplicates when the gateway allows it.
+"""
+
+import asyncio
+import re
+from collections import Counter
+from contextlib import closing
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from ariacluster.domain import metalink, torrent
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_names import staging_name
+from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.url_parser import decoded, split
+from ariacluster_node.aria2.download_options import SPLIT, Aria2Job, options_of, unusable_name
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.aria2.rpc import Call
+from ariacluster_node.gateway.download import GatewayDownload, Reply, reply_with
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.state.retry import BAD_TORRENT
+
+CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
+"""A task with one of these options opens all its connections at once."""
+
+MIN_REMAINING_S = 2.0
+"""A download that ends sooner gains nothing from new connections."""
+
+TIMEOUT_MARGIN_S, MAX_TIMEOUT_S = 20, 600
+"""aria2 waits longer than the gateway, which knows the cause. It refuses a longer timeout."""
+
+_TRACKER_FIELD = re.compile(r"(?<=[?&]tr=)[^&#]+")
+
+
+class GatewayJob(NamedTuple):
+    """What aria2 gets for a job. `data`: its torrent or Metalink. `padding_seeds`: addresses by the number of a file."""
+
+    uris: list[str]
+    options: dict[str, Any]
+    data: bytes = b""
+    padding_seeds: dict[int, str] = {}  # noqa: RUF012
+
+
+def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
+    """Register the job's links with the gateway. Blocking. Raises `InvalidInput` for a document that can't be read."""
+    timeout = min(download.session.timeout + TIMEOUT_MARGIN_S, MAX_TIMEOUT_S)
+    options = options_of(job) | {"all-proxy": proxy, "timeout": str(timeout)}
+    for name in ("bt-tracker", "bt-exclude-tracker"):
+        if name in options:
+            options[name] = ",".join(download.add_link(link.strip()) for link in options[name].split(","))
+    if job.document and job.document.kind == "torrent":
+        seeds = {number: download.add_zeros(size) for number, size in job.document.padding_seeds.items()}
+        prepared = GatewayJob([], options, torrent.with_links(job.document.data, download.add_link), seeds)
+    elif job.document:
+        download.record.load()
+        prepared = GatewayJob([], options, _metalink_for_aria2(job, download))
+    elif job.is_magnet:
+        uris = [_TRACKER_FIELD.sub(lambda tr: quote(download.add_link(decoded(tr[0])), ""), url) for url in job.urls]
+        prepared = GatewayJob(uris, options)
+    else:
+        download.record.load()
+        spec = FileSpec(staging_name(job.out or ""), job.size, has_checksum=job.checksum is not None)
+        prepared = GatewayJob(download.add_file(job.urls, spec), options)
+        if download.ftp_links and (name := job.out or unusable_name(job)):
+            options["out"] = staging_name(name)  # otherwise the gateway's response has the name
+    if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
+        options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
+    return prepared
+
+
+def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
+    assert job.document is not None
+    seen: Counter[str] = Counter()
+    # Without this option, aria2 checks no hash of a file that has hashes for its pieces.
+    verifies = job.options.get("realtime-chunk-checksum") != "false"
+
+    async def send_torrent(link: str, _: ByteRange) -> Reply:
+        data = b""
+        with closing(await download.session.get(link, {})) as response:
+            async for block in response.blocks():
+                if len(data := data + block) > MAX_DOCUMENT:
+                    break
+        try:
+            return reply_with(await asyncio.to_thread(torrent.with_links, data, download.add_link))
+        except InvalidInput as error:
+            raise GatewayError(BAD_TORRENT, error.message) from None
+
+    def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
+        seen[file.name] += 1
+        spec = FileSpec(file.name, file.size, verifies and file.checksum is not None, f"{seen[file.name]}/{file.name}")
+        torrents = {link: download.add_handler(link, send_torrent) for link in file.documents if _is_http(link)}
+        return torrents | dict(zip(file.urls, download.add_file(file.urls, spec), strict=True))
+
+    return metalink.with_links(job.document.data, addresses_of)
+
+
+def _is_http(link: str) -> bool:
+    return split(link).scheme in ("http", "https")
+
+
+def add_calls(job: Aria2Job, prepared: GatewayJob) -> list[Call]:
+    """Return `aria2.addUri` for a job without a document, and the calls that must follow it in the same request."""
+    if not _is_automatic(job):
+        return [Call("aria2.addUri", (prepared.uris, prepared.options))]
+    return [
+        # `addUri` repeats the URIs until there are `split` of them; `changeOption` doesn't.
+        Call("aria2.addUri", (prepared.uris, {**prepared.options, "split": "1", "reuse-uri": "false"})),
+        Call("aria2.changeOption", (job.gid, {"split": prepared.options.get("split", str(SPLIT))})),
+    ]
+
+
+def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownload) -> set[str]:
+    """Return the addresses for which more connections are useful and safe now."""
+    is_slow = 0 < status.speed * MIN_REMAINING_S < status.total - status.completed
+    if status.status != "active" or not is_slow or not _is_automatic(job):
+        return set()
+    return {mirror.gateway_address for mirror in download.files[0].mirrors if mirror.allows_more_requests}
+
+
+def split_call(job: Aria2Job, addresses: set[str]) -> Call:
+    """Return the call that opens as many connections to these addresses as the job's limits allow."""
+    return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * (SPLIT - 1)))
+
+
+def _is_automatic(job: Aria2Job) -> bool:
+    """Return whether the node chooses the number of connections."""
+    return job.document is None and all(map(_is_http, job.urls)) and CONNECTION_OPTIONS.isdisjoint(job.options)

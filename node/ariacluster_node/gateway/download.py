@@ -1,0 +1,216 @@
+"""The gateway's side of one download: the addresses that aria2 gets, the responses to them, and what has failed."""
+
+import asyncio
+import hashlib
+import re
+import secrets
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import quote
+
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, RemoteFile
+from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.gateway.version_record import VersionRecord
+from ariacluster_node.state import retry
+
+DOMAIN = ".invalid"
+"""No name server knows these names (RFC 6761, section 6.4)."""
+
+PATH = re.compile(r"/([0-9a-f]{32})/([0-9]{1,9})([/?]\S*)?")
+"""The path of an address: the download's token, the number of the link, and what aria2 has appended."""
+
+_ADDRESS = re.compile(rf"http://\w+{re.escape(DOMAIN)}{PATH.pattern}")
+
+_PASSED_HEADERS = ("Last-Modified", "Digest")
+"""aria2 needs them for `remote-time`, and to verify the file."""
+
+_ZEROS = bytes(64 * 1024)
+
+_MOST_HOPEFUL_FIRST = (FailureKind.ORIGIN, FailureKind.THROTTLED, FailureKind.UNREACHABLE)
+
+
+class Reply(NamedTuple):
+    """A response for aria2. `length` in bytes, None if unknown. `blocks` may raise `GatewayError`. Call `close` in any case."""
+
+    status: int
+    headers: Mapping[str, str]
+    length: int | None
+    blocks: AsyncIterator[bytes]
+    close: Callable[[], None] = lambda: None
+
+
+Handler = Callable[[str, ByteRange], Awaitable[Reply]]
+"""Answers a request for an address. Gets the real link with what aria2 has appended. Raises `GatewayError`."""
+
+
+class GatewayDownload:
+    """One attempt of a download. Its addresses work until `Gateway.close`. `on_change` is called when there is news."""
+
+    def __init__(self, session: Session, folder: Path, on_change: Callable[[], None]) -> None:
+        self.token = secrets.token_hex(16)
+        self.session = session
+        self.record = VersionRecord(folder)
+        self.files: list[RemoteFile] = []
+        self.ftp_links: list[str] = []
+        """FTP and SFTP links. Without any, aria2 gets no tunnel."""
+        self.ftp_data_ports: set[str] = set()
+        """`host:port` that permitted FTP servers on this machine have named for their data connections."""
+        self.other_error: GatewayError | None = None
+        """The last error of a tunnel, web seed or tracker."""
+        self._on_change = on_change
+        self._links: list[tuple[str, Handler]] = []
+        self._shared: dict[str, str] = {}
+
+    # -- addresses. These methods may run in a thread before aria2 has the download. -------------------------------------
+
+    def add_file(self, links: Sequence[str], spec: FileSpec) -> list[str]:
+        """Return the address for each link of a file. Links that aria2 downloads itself stay as they are."""
+        file = RemoteFile(self.session, self.record, list(filter(self.session.speaks_http, dict.fromkeys(links))), spec)
+        self.files.append(file)
+        for mirror in file.mirrors:
+            mirror.gateway_address = self.add_handler(mirror.link, partial(self._send_file, file, mirror))
+        addresses = {mirror.link: mirror.gateway_address for mirror in file.mirrors}
+        return [addresses.get(link) or self._leave(link) for link in links]
+
+    def add_link(self, link: str) -> str:
+        """Return the address for a web seed or tracker. Their responses need no check: a torrent has a hash for each piece."""
+        if link not in self._shared:
+            is_http = self.session.speaks_http(link)
+            self._shared[link] = self.add_handler(link, self._forward) if is_http else self._leave(link)
+        return self._shared[link]
+
+    def add_zeros(self, size: int) -> str:
+        """Return an address with `size` zero bytes. aria2 asks web seeds for padding files (BEP 47), which they don't have."""
+        return self.add_handler("", partial(_send_zeros, size))
+
+    def add_handler(self, link: str, handler: Handler) -> str:
+        """Return a new address. Each host has a name of its own, by which aria2 limits connections and chooses mirrors."""
+        self._links.append((link, handler))
+        host = hashlib.blake2b(split(link).host.encode(errors="replace"), digest_size=8).hexdigest()
+        # aria2 appends the name of a torrent's file to a web seed only if that ends in a slash (BEP 19).
+        return f"http://{host}{DOMAIN}/{self.token}/{len(self._links) - 1}{'/' if link.endswith('/') else ''}"
+
+    def _leave(self, link: str) -> str:
+        if split(link).scheme in ("ftp", "sftp"):
+            self.ftp_links.append(link)
+        return link
+
+    def reveal(self, text: str) -> str:
+        """Replace the addresses in a text of aria2 by the real links."""
+        return _ADDRESS.sub(lambda found: self._link_at(int(found[2]), found[3] or ""), text)
+
+    def _link_at(self, number: int, suffix: str) -> str:
+        link = self._links[number][0] if number < len(self._links) else ""
+        suffix = suffix.removeprefix("/") if link.endswith("/") else suffix
+        return link + (f"&{suffix[1:]}" if suffix.startswith("?") and "?" in link else suffix)
+
+    # -- requests ----------------------------------------------------------------------------------------------------
+
+    async def answer(self, number: int, suffix: str, wanted: ByteRange) -> Reply:
+        """Answer aria2's request for an address; see `PATH`. Raises `GatewayError`."""
+        if number >= len(self._links):
+            raise GatewayError(retry.NOT_FOUND, "failure.not_found")
+        return await self._links[number][1](self._link_at(number, suffix), wanted)
+
+    async def _send_file(self, file: RemoteFile, mirror: Mirror, _link: str, wanted: ByteRange) -> Reply:
+        try:
+            response = await file.open(mirror, wanted)
+        finally:
+            if file.change:
+                self._on_change()
+
+        async def blocks() -> AsyncIterator[bytes]:
+            try:
+                async for block in response.blocks():
+                    yield block
+            except GatewayError as error:
+                mirror.error = error
+                raise
+
+        return _reply(
+            response, blocks(), {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(file.name, '')}"}
+        )
+
+    async def _forward(self, link: str, wanted: ByteRange) -> Reply:
+        try:
+            response = await self.session.get(link, wanted.headers)
+        except GatewayError as error:
+            self.other_error = error
+            raise
+        if response.extent.start != wanted.start:
+            response.close()
+            raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+        encoding = {"Content-Encoding": "gzip"} if response.headers.get("Content-Encoding") == "gzip" else {}
+        return _reply(response, response.blocks(), encoding)
+
+    async def read(self, file: RemoteFile, wanted: ByteRange) -> AsyncGenerator[bytes, None]:
+        """Yield a range of a file from a server that allows more requests. Raises `GatewayError`."""
+        mirror = next((one for one in file.mirrors if one.allows_more_requests and not one.error), None)
+        if mirror is None:
+            raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+        left = None if wanted.stop is None else wanted.stop - wanted.start
+        with closing(await file.open(mirror, wanted)) as response:
+            async for block in response.blocks():
+                yield block[:left]
+                if left is not None and (left := left - len(block)) <= 0:
+                    return
+
+    # -- results -----------------------------------------------------------------------------------------------------
+
+    @property
+    def change(self) -> GatewayError | None:
+        """The error that ends the download, whatever aria2 does: a server has replaced a file."""
+        return next((file.change for file in self.files if file.change), None)
+
+    @property
+    def error(self) -> GatewayError | None:
+        """The reason why aria2 has run out of addresses. Of several mirrors, the one that may work again decides."""
+        failed = [file for file in self.files if file.mirrors and all(mirror.error for mirror in file.mirrors)]
+        errors = [mirror.error for file in failed[:1] or self.files for mirror in file.mirrors if mirror.error]
+        return _most_hopeful([*errors, *filter(None, [self.other_error])])
+
+
+def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
+    def rank(error: GatewayError) -> int:
+        # A mirror with another file must not cost the partial data while the others may come back.
+        if error.kind in _MOST_HOPEFUL_FIRST and not retry.CAUSES[error.code].restart:
+            return _MOST_HOPEFUL_FIRST.index(error.kind)
+        return len(_MOST_HOPEFUL_FIRST) + (error.kind is FailureKind.LINK)
+
+    return min(errors, key=rank, default=None)
+
+
+def _reply(response: Response, blocks: AsyncIterator[bytes], headers: dict[str, str]) -> Reply:
+    start, length, size = response.extent
+    # A digest is that of the bytes as they were sent.
+    passed = _PASSED_HEADERS[:1] if "Content-Encoding" in response.headers else _PASSED_HEADERS
+    headers |= {name: value for name in passed if (value := response.headers.get(name, "")).isascii() and value}
+    if length and (start or length != size):
+        headers["Content-Range"] = f"bytes {start}-{start + length - 1}/{size or '*'}"
+    return Reply(206 if "Content-Range" in headers else 200, headers, length, blocks, response.close)
+
+
+async def _send_zeros(size: int, _link: str, wanted: ByteRange) -> Reply:
+    stop = min(size, wanted.stop or size)
+
+    async def blocks() -> AsyncIterator[bytes]:
+        for at in range(wanted.start, stop, len(_ZEROS)):
+            await asyncio.sleep(0)
+            yield _ZEROS[: stop - at]
+
+    return Reply(206, {"Content-Range": f"bytes {wanted.start}-{stop - 1}/{size}"}, stop - wanted.start, blocks())
+
+
+def reply_with(data: bytes) -> Reply:
+    """Return a response with this body."""
+
+    async def blocks() -> AsyncIterator[bytes]:
+        yield data
+
+    return Reply(200, {}, len(data), blocks())

@@ -1,0 +1,96 @@
+"""Detect web pages that servers send with status 200 instead of a file: login pages, captive portals, expired links,
+download limits, consent pages."""
+
+import html
+import re
+
+from ariacluster.domain.file_types import SCRIPTS, extension_of, is_binary
+
+PAGE_BYTES = 1_000_000
+"""A larger response is such a page only if it says that it is HTML, and looks like it."""
+
+MESSAGE_BYTES = 1_024
+"""A larger response without tags is a file, not a message."""
+
+MAX_TEXT_CHARS = 120
+
+HTML = frozenset({"text/html", "application/xhtml+xml"})
+OTHER_TEXT = frozenset({"application/json", "application/problem+json", "application/xml", "text/plain", "text/xml"})
+"""Media types of error messages that servers send instead of a file. Some servers send any file as plain text."""
+
+_PAGE_EXTENSIONS = SCRIPTS | {"", "dhtml", "htm", "html", "mht", "mhtml", "phtml", "shtml", "xht", "xhtml"}
+
+_TEXT_EXTENSIONS = frozenset(
+    {
+        "asc", "cfg", "conf", "css", "csv", "ics", "ini", "js", "json", "jsonl", "log", "m3u", "m3u8", "md", "md5", "pem",
+        "pub", "py", "sh", "sha1", "sha256", "sha512", "sql", "srt", "svg", "toml", "tsv", "txt", "vtt", "xml", "yaml", "yml",
+    }
+)  # fmt: skip
+"""Such a file may well be one line of text, and scripts label all that they send as HTML."""
+
+_HTML = re.compile(
+    rb"(?:\xef\xbb\xbf)?\s*(?:<\?xml[^>]*>\s*)?(?:<!--.*?-->\s*)*+<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style|table)\b",
+    re.I | re.S,
+)
+
+_API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\s*:|(?:<\?xml[^>]*>\s*)?<Error>)')
+"""The start of an error message in JSON, or in the XML of S3-compatible servers."""
+
+_FILE_CONTENT = re.compile(rb"[\0-\x08\x0e-\x1a]|%PDF-")
+"""Not in any page. Readers of PDF skip what a script has printed before the file."""
+
+_OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
+"""Many web apps export HTML as .xls or .doc, and Office opens it."""
+
+_TITLE = re.compile(r"<title[^<>]*>([^<]+)", re.I)
+_MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1|\Z)[^<>]*>?|<[^<>]*>?", re.I | re.S)
+_SENTENCE_END = re.compile(r"(?<=[.!?]) ")
+
+
+def is_page(
+    name: str, media_type: str, size: int, head: bytes, *, expected_size: int = 0, is_named: bool = False
+) -> bool:
+    """Return whether a response that starts with `head` is a page instead of the file `name`.
+
+    Sizes in bytes, 0 if unknown. `is_named`: the name is the one in the response, so the server knows what it sends.
+    """
+    head, extension = head[:MESSAGE_BYTES], extension_of(name)
+    if not head or _FILE_CONTENT.search(head):
+        return False
+    if extension in ("xls", "doc") and _OFFICE_EXPORT.search(head) and expected_size in (0, size):
+        return False
+    has_tags, is_error = bool(_HTML.match(head)), bool(_API_ERROR.match(head))
+    if is_binary(name):
+        if size < PAGE_BYTES and (has_tags or is_error or 0 < size < expected_size // 10):
+            return True
+    elif extension in _PAGE_EXTENSIONS or is_named:
+        return False
+    is_message = 0 < size <= MESSAGE_BYTES and extension not in _TEXT_EXTENSIONS
+    if media_type in HTML:
+        return has_tags or is_message
+    return is_message and is_error and media_type in OTHER_TEXT
+
+
+def replaces(name: str, expected_size: int, media_type: str, size: int, *, redirected: bool = False) -> bool:
+    """Return whether a response is a page or placeholder instead of a file that is partly downloaded. Sizes in bytes, 0 if
+    unknown."""
+    if size and size == expected_size:
+        return False  # some servers label every file as HTML
+    has_shrunk = 0 < size < expected_size // 10
+    if media_type in HTML:
+        return is_binary(name) or has_shrunk or expected_size > PAGE_BYTES > size
+    if media_type.startswith(("audio/", "image/", "video/")):
+        return has_shrunk  # a placeholder such as "This video has expired"
+    if media_type in OTHER_TEXT and not size:
+        is_unexpected_json = media_type.endswith("json") and "json" not in name.lower()
+        return expected_size > PAGE_BYTES and (is_binary(name) or is_unexpected_json)
+    return has_shrunk and size < PAGE_BYTES and (media_type in OTHER_TEXT or not media_type or redirected)
+
+
+def summary_of(head: bytes, media_type: str) -> str:
+    """Return the title or the first sentence of a page; its media type if it has no text."""
+    page = "" if _FILE_CONTENT.search(head) else head.decode(errors="replace")
+    text = found[1] if (found := _TITLE.search(page)) and found[1].strip() else _MARKUP.sub(" ", page)
+    words = " ".join(html.unescape(text).split())
+    sentence = "".join(filter(str.isprintable, _SENTENCE_END.split(words, 1)[0][:MAX_TEXT_CHARS]))
+    return sentence or media_type or "…"

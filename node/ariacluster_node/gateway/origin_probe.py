@@ -1,0 +1,87 @@
+"""Ask origin servers about a task without downloading it."""
+
+import asyncio
+import contextlib
+from typing import Protocol
+
+import msgspec
+import structlog
+
+from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.gateway.versions import version_of
+from ariacluster_node.state.origin_servers import origins_of
+from ariacluster_node.system.clock import Clock
+
+log = structlog.get_logger()
+
+ANSWER_TIMEOUT_S = 5.0
+"""Seconds for a whole probe, including redirects."""
+
+TRY_GET = frozenset({403, 404, 405, 501})
+"""Statuses that some servers return for HEAD although GET would work."""
+
+
+class Probe(msgspec.Struct, frozen=True, kw_only=True):
+    """A file at its origin. `size` in bytes, 0 if unknown. `validator`: see `Version`; empty if there is no usable one."""
+
+    size: int = 0
+    validator: str = ""
+
+
+class OriginProbe(Protocol):
+    """Requests to origin servers, without downloading the file. Never raises. `local_servers`: see `Job`."""
+
+    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+        """Return what the first HTTP link says about the file. None if it doesn't confirm one in time, and for documents."""
+
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
+        """Return whether no origin server accepts a connection. False if the task uses a proxy or has no server."""
+
+
+class HttpOriginProbe:
+    """Implement `OriginProbe`, with the same requests and routes as a download."""
+
+    def __init__(self, network: Network, clock: Clock) -> None:
+        self._network = network
+        self._clock = clock
+
+    async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
+        link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
+        if link is None or not is_one_file(spec) or (spec.out or "").lower().endswith(DOCUMENTS):
+            return None
+        session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                response = await _ask(session, link)
+                response.close()
+        except (GatewayError, TimeoutError) as error:
+            log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
+            return None
+        version = version_of(response.headers, response.extent.size, "", self._clock.now())
+        return Probe(size=0 if version.encoding else version.size, validator=version.validator)
+
+    async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
+        servers = [target for target in map(split, spec.urls) if target.port]
+        for target in servers:
+            if self._network.proxy_for(target, spec.options, local_servers):
+                return False
+            with contextlib.suppress(GatewayError):
+                route = await self._network.route(target, spec.options, local_servers)
+                _, writer = await self._network.open_stream(route, target, ANSWER_TIMEOUT_S)
+                writer.transport.abort()
+                return False
+        return bool(servers)
+
+
+async def _ask(session: Session, link: str) -> Response:
+    try:
+        return await session.get(link, {}, method="HEAD")
+    except GatewayError as error:
+        if error.status not in TRY_GET:
+            raise
+    return await session.get(link, {"Range": "bytes=0-0"})

@@ -1,0 +1,323 @@
+"""One file of a download, at one or more links. Hands out only responses that fit the bytes that aria2 already has."""
+
+import asyncio
+import hashlib
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ariacluster.domain.aria2_options import KEEP_PAGE
+from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, name_from_header, portable, staging_name
+from ariacluster.domain.file_types import is_compressed
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task_validation import METALINKS
+from ariacluster.messages import message
+from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.errors import GatewayError, Redirected
+from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
+from ariacluster_node.gateway.session import Response, Session, name_of_server
+from ariacluster_node.gateway.version_record import VersionRecord, Versions
+from ariacluster_node.gateway.versions import Verdict, Version, compare, share_validator, version_of
+from ariacluster_node.state import retry
+from ariacluster_node.storage.safe_paths import accepts_file
+from ariacluster_node.system.credential_detection import has_token, public_link
+
+MIN_RECORDED_BYTES = 256 * 1024
+"""A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
+
+NEXT_DATE_AFTER_S = 1.1
+"""HTTP dates count seconds."""
+
+METALINK_NAME = "linked document.meta4"
+
+_CONDITION_REFUSED = (400, 412)
+"""Statuses of servers that don't understand If-Range."""
+
+
+class ByteRange(NamedTuple):
+    """Bytes of a file from `start` to before `stop`; None: to its end."""
+
+    start: int = 0
+    stop: int | None = None
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return {"Range": f"bytes={self.start}-{'' if self.stop is None else self.stop - 1}"} if any(self) else {}
+
+
+class FileSpec(NamedTuple):
+    """What is known about a file before its first response.
+
+    `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
+    verifies the content. `key`: a Metalink lists the file, which has this name in the version record; its size is binding.
+    """
+
+    name: str = ""
+    size: int = 0
+    has_checksum: bool = False
+    key: str = ""
+
+
+@dataclass(slots=True)
+class Mirror:
+    """A link to the file, and what its server has shown so far."""
+
+    link: str
+    gateway_address: str = ""
+    """What aria2 gets in its place."""
+    address: str = ""
+    """Where the link has led last, after `redirects` redirects; empty if it answers itself."""
+    redirects: int = 0
+    signs_ranges: bool = False
+    """Its addresses work only for the range that the link was asked for."""
+    knows_if_range: bool = True
+    allows_more_requests: bool = False
+    error: GatewayError | None = None
+    """Of its last request."""
+    not_before: float = 0.0
+    """Loop time until which the server has asked not to be contacted."""
+
+    @property
+    def key(self) -> str:
+        """Identifies the link in the version record, also if it gets a new token."""
+        return hashlib.blake2b(public_link(self.link).encode(errors="replace"), digest_size=8).hexdigest()
+
+
+class RemoteFile:
+    """The results are those of the first response.
+
+    `name`: in the download's folder. `final_name`: for the finished file, if the server or the disk had a say. `page`: the
+    title of the error page that the file seems to be. `validator`: of the first link. `change`: set once a server has replaced
+    the file, after which the download can only start over.
+    """
+
+    def __init__(self, session: Session, record: VersionRecord, links: Sequence[str], spec: FileSpec) -> None:
+        self.mirrors = [Mirror(link) for link in links]
+        self.name = spec.name
+        self.final_name = self.page = self.validator = ""
+        self.change: GatewayError | None = None
+        self._session = session
+        self._record = record
+        self._spec = spec
+        self._versions: Versions | None = None
+        """None until the file has its name."""
+        self._has_sent = False
+
+    async def open(self, mirror: Mirror, wanted: ByteRange) -> Response:
+        """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`."""
+        now = asyncio.get_running_loop().time
+        if error := self.change or (mirror.error if now() < mirror.not_before else None):
+            raise error.with_traceback(None)
+        try:
+            response = await self._open_any_address(mirror, wanted)
+        except GatewayError as error:
+            mirror.error, mirror.not_before = error, now() + error.retry_after / 1000
+            if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in (self._versions or ()):
+                self.change = error
+            raise
+        mirror.error, self._has_sent = None, True
+        return response
+
+    # -- redirects ---------------------------------------------------------------------------------------------------
+
+    async def _open_any_address(self, mirror: Mirror, wanted: ByteRange) -> Response:
+        """Ask the link again if the address behind it fails: signed addresses expire, and some are for one range only."""
+        refusal: GatewayError | None = None
+        for address, plain_hops in _ways_to(mirror):
+            try:
+                response = await self._open_address(mirror, wanted, address, plain_hops)
+            except GatewayError as error:
+                may_pass = error.kind is FailureKind.LINK or error.status in (400, 416)
+                if error.kind is FailureKind.THROTTLED or isinstance(error, Redirected):
+                    raise
+                if not (address or (error.is_redirected and may_pass)):
+                    # A link that works only once is used up by now, which is not the cause.
+                    raise refusal if refusal and may_pass else error from None
+                refusal = refusal if address else error
+                continue
+            mirror.signs_ranges |= bool(refusal and wanted.headers and mirror.redirects and not plain_hops)
+            if not address:
+                mirror.redirects = response.redirects if response.url != mirror.link else 0
+            mirror.address = "" if mirror.signs_ranges or response.url == mirror.link else response.url
+            return response
+        assert refusal is not None
+        raise refusal
+
+    async def _open_address(self, mirror: Mirror, wanted: ByteRange, address: str, plain_hops: int) -> Response:
+        known = (self._versions or {}).get(mirror.key)
+        validator = known.strong_etag or known.strong_date if known and mirror.knows_if_range else ""
+        headers = wanted.headers | ({"If-Range": validator} if validator and wanted.headers else {})
+        try:
+            response = await self._session.get(mirror.link, headers, address=address, plain_hops=plain_hops)
+        except GatewayError as error:
+            if "If-Range" not in headers or error.status not in _CONDITION_REFUSED:
+                raise
+            mirror.knows_if_range = False
+            return await self._open_address(mirror, wanted, address, plain_hops)
+        try:
+            await self._check(mirror, response)
+        except BaseException as error:
+            response.close()
+            if isinstance(error, GatewayError):
+                error.is_redirected = response.url != mirror.link and self._has_sent
+            raise
+        if response.extent.start == wanted.start:
+            return response
+        response.close()
+        # The file is the same, so the server may have ignored the range because of the condition, or has not got it.
+        if response.redirects >= plain_hops:
+            if "If-Range" not in headers:
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+            mirror.knows_if_range = False
+        return await self._open_address(mirror, wanted, response.url, 0)
+
+    # -- the response ------------------------------------------------------------------------------------------------
+
+    async def _check(self, mirror: Mirror, response: Response) -> None:
+        """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
+        disposition = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
+        if self._versions is None:
+            await self._choose_name(mirror, response, disposition)
+        assert self._versions is not None
+        seen = await self._read_version(response)
+        if self._spec.key and self._spec.size and seen.size not in (0, self._spec.size):
+            raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
+        if self._versions:
+            self._check_replacement(mirror, response, seen)
+            seen = await self._confirm(mirror, response, seen)
+        elif self.name in self._record.partial_files and not self._spec.has_checksum:
+            raise self._changed(mirror)  # nobody knows which version these bytes have
+        if not response.extent.start:
+            self._check_page(response, seen, is_named=bool(disposition))
+        if mirror is self.mirrors[0]:
+            self.validator = self.validator or seen.validator
+        # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
+        mirror.allows_more_requests |= bool(seen.validator or self._spec.has_checksum) and (
+            response.url != mirror.link or not has_token(mirror.link)
+        )
+        if self._versions.get(mirror.key) != seen:
+            self._versions[mirror.key] = seen
+            if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
+                await self._record.save(self._spec.key or self.name, self._versions)
+
+    async def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
+        """Name the file as a browser does, and look up the version of its partial data."""
+        name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
+        if portable(name) != name and not await asyncio.to_thread(accepts_file, self._record.folder, name):
+            name = portable(name)
+        if self._versions is not None:
+            return  # another connection was faster
+        if not (self._spec.key or self._spec.has_checksum) and _is_metalink(name, response):
+            # The node recognizes it by this name. The requested one is for the file that it lists.
+            self.name, self._versions = METALINK_NAME, {}
+            return
+        # A resumed download keeps its name, even if the new link ends in another one.
+        if disposition or response.url != mirror.link or staging_name(name) != name:
+            self.final_name = name
+        self.name = self.name or staging_name(name)
+        is_resumed = self._spec.key or self.name in self._record.partial_files
+        self._versions = dict(self._record.versions.get(self._spec.key or self.name, {})) if is_resumed else {}
+
+    async def _read_version(self, response: Response) -> Version:
+        # Servers label a .tar.gz as encoded, and a checksum is that of the bytes as they are sent.
+        is_wanted_as_sent = self._spec.key or self._spec.has_checksum or is_compressed(self.final_name or self.name)
+        if encoding_of(response.headers) in ("gzip", "x-gzip", "deflate") and not is_wanted_as_sent:
+            if response.extent.start:
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+            response.decompress()
+        if not response.extent.start:
+            await response.read_head()
+        return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
+
+    def _check_page(self, response: Response, seen: Version, *, is_named: bool) -> None:
+        """Note that the first response seems to be a page. It is still downloaded, because that is only a guess."""
+        if self._spec.has_checksum or self._session.options.get(KEEP_PAGE) == "true":
+            return
+        name = self._spec.name or self.final_name or self.name
+        if error_pages.is_page(
+            name, seen.media_type, seen.size, response.head, expected_size=self._spec.size, is_named=is_named
+        ):
+            if self._spec.key:
+                raise self._got_page(response, seen)  # another mirror may have the file
+            self.page = error_pages.summary_of(response.head, seen.media_type)
+
+    def _check_replacement(self, mirror: Mirror, response: Response, seen: Version) -> None:
+        """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file."""
+        assert self._versions is not None
+        known = self._versions.get(mirror.key)
+        if known and response.extent.start:
+            is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
+            if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+        first = known or next(iter(self._versions.values()))
+        if (seen.head and seen.head == first.head) or self._session.options.get(KEEP_PAGE) == "true":
+            return
+        is_redirected = response.url != mirror.link
+        if response.extent.size == 0 or error_pages.replaces(
+            self.name, first.size, seen.media_type, seen.size, redirected=is_redirected
+        ):
+            raise self._got_page(response, seen)
+
+    def _got_page(self, response: Response, seen: Version) -> GatewayError:
+        text = error_pages.summary_of(response.head, seen.media_type)
+        return GatewayError(retry.WEB_PAGE, message("failure.web_page", name=self.name, text=text))
+
+    # -- one version -------------------------------------------------------------------------------------------------
+
+    async def _confirm(self, mirror: Mirror, response: Response, seen: Version) -> Version:
+        """Return the version to remember for the mirror. Raises `GatewayError` if the response has another one."""
+        assert self._versions is not None
+        remembered = self._versions.get(mirror.key)
+        known = remembered or next((one for one in self._versions.values() if share_validator(one, seen)), None)
+        is_unrelated = known is None
+        if known is None or self._spec.has_checksum:
+            first = known or min(self._versions.values(), key=lambda one: one.date)
+            # With a new link, the user claims that the file is the same, whatever its date.
+            is_relinked = self._versions.keys().isdisjoint(one.key for one in self.mirrors)
+            date = 0 if is_relinked or self._spec.has_checksum else first.date
+            known = Version(size=first.size, head=first.head, date=date)
+        verdict = compare(known, seen)
+        if verdict is Verdict.SAME and is_unrelated and not self._spec.has_checksum:
+            verdict = Verdict.CHECK_HEAD
+        kept = remembered or replace(seen, size=seen.size or known.size, head=seen.head or known.head)
+        if verdict is Verdict.CHECK_DATE:
+            await asyncio.sleep(NEXT_DATE_AFTER_S)
+            again = await self._ask_again(mirror, response)
+            if again.modified > seen.modified and compare(known, again) is Verdict.CHECK_DATE:
+                return replace(kept, last_modified="", date=0)
+        elif verdict is Verdict.CHECK_HEAD:
+            if (
+                seen.head
+                or not known.head
+                or compare(known, await self._ask_again(mirror, response)) is not Verdict.CHANGED
+            ):
+                return replace(kept, etag="") if remembered else kept
+        elif verdict is Verdict.SAME:
+            return kept
+        raise self._changed(mirror)
+
+    async def _ask_again(self, mirror: Mirror, response: Response) -> Version:
+        address = response.url if response.url == mirror.address else ""
+        with closing(await self._session.get(mirror.link, {}, address=address)) as again:
+            return await self._read_version(again)
+
+    def _changed(self, mirror: Mirror) -> GatewayError:
+        if self._has_sent or self.name not in self._record.partial_files:
+            return GatewayError(retry.RANGE_MISMATCH, "failure.range_mismatch")
+        return GatewayError(retry.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
+
+
+def _is_metalink(name: str, response: Response) -> bool:
+    is_labeled = media_type_of(response.headers) in ("application/metalink4+xml", "application/metalink+xml")
+    return is_labeled or name.lower().endswith(METALINKS)
+
+
+def _ways_to(mirror: Mirror) -> Iterator[tuple[str, int]]:
+    """Yield `address` and `plain_hops` for each try. An address that was signed without a range is usually good for all."""
+    if mirror.address:
+        yield mirror.address, 0
+    usual = 0 if mirror.signs_ranges else mirror.redirects
+    yield from (("", usual), ("", usual), ("", 0), ("", 0))

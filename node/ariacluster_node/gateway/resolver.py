@@ -1,0 +1,42 @@
+"""Look up host names (DNS) so that a dead name server blocks neither the event loop nor its threads."""
+
+import asyncio
+import contextlib
+import socket
+import threading
+
+MAX_LOOKUPS = 16
+"""Concurrent lookups. Further ones fail immediately."""
+
+
+class Resolver:
+    """System lookups can't be cancelled, so each runs in a daemon thread and counts until it ends."""
+
+    def __init__(self) -> None:
+        self._pending = 0
+
+    async def addresses(self, host: str) -> list[str]:
+        """Return the IP addresses of a host. Raises `OSError`."""
+        loop = asyncio.get_running_loop()
+        found: asyncio.Future[list[str]] = loop.create_future()
+
+        def deliver(addresses: list[str]) -> None:
+            self._pending -= 1
+            if not found.done():  # otherwise the caller was cancelled
+                found.set_result(addresses)
+
+        def look_up() -> None:
+            addresses = []
+            with contextlib.suppress(OSError, UnicodeError):  # UnicodeError: an invalid name
+                infos = socket.getaddrinfo(host, 0, socket.AF_UNSPEC, socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
+                addresses = [str(address[0]) for *_, address in infos]
+            with contextlib.suppress(RuntimeError):  # the loop has ended
+                loop.call_soon_threadsafe(deliver, addresses)
+
+        if self._pending >= MAX_LOOKUPS:
+            raise OSError("The name server does not answer.")
+        self._pending += 1
+        threading.Thread(target=look_up, name="name look-up", daemon=True).start()
+        if addresses := await found:
+            return addresses
+        raise OSError("The name has no address.")

@@ -1,0 +1,90 @@
+"""Read sizes, ranges, dates and delays from the headers of a response. Sections are those of RFC 9110."""
+
+import re
+from collections.abc import Mapping
+from email.utils import parsedate_to_datetime
+from functools import lru_cache
+from typing import NamedTuple
+
+from ariacluster_node.state.retry import MAX_RETRY_AFTER_MS
+
+_CONTENT_RANGE = re.compile(r"(?:bytes[ =]?)? *([0-9]{1,18})-([0-9]{1,18})/(?:([0-9]{1,18})|\*)", re.IGNORECASE)
+_NUMBER = re.compile(r"([0-9]{1,18})[0-9]*(?:\.[0-9]*)?")
+_REMAINING = re.compile(r"\b(?:r|remaining)=([0-9]{1,18})")
+_RESET = re.compile(r"\b(?:t|reset)=([0-9]{1,18})")
+
+_EPOCH_S = 1_000_000_000
+"""A reset beyond this number is a time, not a delay; a thousand times beyond, it is one in milliseconds."""
+
+
+class Extent(NamedTuple):
+    """The part of a file that a response has, in bytes. `length` and the file's `size` are None if unknown."""
+
+    start: int
+    length: int | None
+    size: int | None
+
+
+def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
+    """Return the part of the file that a successful response has (section 14.4); None if its headers make no sense."""
+    text = headers.get("Content-Length", "").strip()
+    length = 0 if status == 204 else int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else None
+    # Some servers send a range with status 200.
+    if (found := _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())) is None:
+        return None if status == 206 else Extent(0, length, length)
+    start, stop, size = int(found[1]), int(found[2]) + 1, int(found[3]) if found[3] else None
+    if start < stop <= (stop if size is None else size) and length in (None, stop - start):
+        return Extent(start, stop - start, size)
+    return None if status == 206 or start else Extent(0, length, length)
+
+
+def media_type_of(headers: Mapping[str, str]) -> str:
+    return headers.get("Content-Type", "").partition(";")[0].strip().lower()[:100]
+
+
+def encoding_of(headers: Mapping[str, str]) -> str:
+    return headers.get("Content-Encoding", "").strip().lower().removeprefix("identity")[:20]
+
+
+def server_time(headers: Mapping[str, str], now: int) -> int:
+    """Return the server's time in ms since the epoch; `now` if it doesn't send it."""
+    return parse_date(headers.get("Date", "")) or now
+
+
+def retry_after_of(headers: Mapping[str, str], now: int) -> int:
+    """Return the ms that the server asks to wait: by Retry-After (section 10.2.3), or until a used-up rate limit is reset."""
+    text, now = headers.get("Retry-After", "").strip(), server_time(headers, now)
+    if seconds := _NUMBER.fullmatch(text):
+        delay = int(seconds[1]) * 1000
+    else:
+        delay = until - now if (until := parse_date(text)) else _rate_limit_delay(headers, now)
+    return min(max(0, delay), MAX_RETRY_AFTER_MS)
+
+
+def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
+    """Read the forms of draft-ietf-httpapi-ratelimit-headers, and the older `X-RateLimit` headers."""
+    field = ",".join(value for name, value in headers.items() if name.lower() == "ratelimit")
+    # The newer drafts list several limits, each with its parameters. The older ones have the parameters of one.
+    limits = field.split(",") if ";" in field else [field]
+    for prefix in ("RateLimit", "X-RateLimit", "X-Rate-Limit"):
+        limits.append(f"r={headers.get(f'{prefix}-Remaining', '')};t={headers.get(f'{prefix}-Reset', '')}")
+    resets = [
+        int(reset[1])
+        for limit in limits
+        if (reset := _RESET.search(limit)) and not ((left := _REMAINING.search(limit)) and int(left[1]))
+    ]
+    delays = (n * 1000 if n < _EPOCH_S else n * 1000 - now if n < 1000 * _EPOCH_S else n - now for n in resets)
+    return max(delays, default=0)
+
+
+def parse_date(text: str) -> int:
+    """Return an HTTP date in ms since the epoch; 0 if it is invalid."""
+    return _parse_date(text.strip()) if 0 < len(text) <= 64 and text.isascii() and text.isprintable() else 0
+
+
+@lru_cache(maxsize=16)  # all responses of one second have the same date
+def _parse_date(text: str) -> int:
+    try:
+        return round(parsedate_to_datetime(text).timestamp() * 1000)
+    except (ValueError, TypeError, OverflowError, IndexError):
+        return 0

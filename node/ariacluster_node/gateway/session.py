@@ -1,0 +1,335 @@
+"""The HTTP requests of one download: its headers, logins and cookies, and redirects."""
+
+import asyncio
+import base64
+import hashlib
+import re
+import zlib
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from urllib.parse import quote, unquote_to_bytes
+
+import aiohttp
+from multidict import CIMultiDict
+from yarl import URL
+
+from ariacluster.domain.aria2_options import TRUSTED_HOSTS
+from ariacluster.domain.pasted_links import clean_link
+from ariacluster.domain.url_parser import PORTS, Url, split
+from ariacluster.messages import message
+from ariacluster.protocol.routes import OUTGOING
+from ariacluster_node.gateway.errors import (
+    LIBRARY_ERRORS,
+    GatewayError,
+    Redirected,
+    proxy_error,
+    status_error,
+    translate,
+)
+from ariacluster_node.gateway.lenient_http import LenientResponse
+from ariacluster_node.gateway.network import BUFFER_BYTES, Network, Route
+from ariacluster_node.gateway.response_headers import extent_of, retry_after_of
+from ariacluster_node.state import retry
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.credential_detection import is_trusted, public_headers, public_link
+
+USER_AGENT = "aria2/1.37.0"
+"""The same as aria2's, because some servers respond differently to other clients."""
+
+MAX_REDIRECTS = 20
+"""As in aria2 and browsers."""
+
+REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
+
+TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
+"""Defaults of the options `timeout` and `connect-timeout`. A TLS handshake gets the same time again."""
+
+HEAD_BYTES = 1024
+"""The first bytes of a file show whether it is a page, and tell most versions apart."""
+
+HEAD_TIMEOUT_S = 2.0
+"""A server that trickles is judged by what it has sent until then."""
+
+TRANSFER_HEADERS = frozenset(
+    {
+        "accept-encoding", "connection", "content-length", "expect", "if-match", "if-modified-since", "if-none-match",
+        "if-range", "if-unmodified-since", "keep-alive", "proxy-connection", "range", "te", "trailer", "transfer-encoding",
+        "upgrade",
+    }
+)  # fmt: skip
+"""Headers of a task that are not sent. People copy them from a browser, but they concern that browser's transfer."""
+
+_UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
+
+
+class Response:
+    """A successful response. `url`: the address that has answered, after `redirects` redirects. The caller closes it."""
+
+    def __init__(self, raw: aiohttp.ClientResponse, url: str, redirects: int) -> None:
+        assert isinstance(raw, LenientResponse)
+        self.url, self.redirects = url, redirects
+        self.status, self.headers = raw.status, raw.headers
+        self.head = b""
+        """See `read_head`."""
+        self._raw = raw
+        if (extent := extent_of(raw.status, raw.headers)) is None:
+            raise translate(ValueError(), name_of_server(url))
+        self.extent = extent
+        self._inflater: zlib._Decompress | None = None
+        self._compressed = b""
+
+    @property
+    def head_hash(self) -> str:
+        """A hash of the file's first bytes; empty if they were not read."""
+        is_whole = len(self.head) >= HEAD_BYTES or len(self.head) == self.extent.size
+        return hashlib.blake2b(self.head[:HEAD_BYTES], digest_size=8).hexdigest() if is_whole else ""
+
+    def decompress(self) -> None:
+        """Decode gzip or deflate. Call this before reading."""
+        self._inflater = zlib.decompressobj(wbits=47)
+        self.extent = self.extent._replace(length=None, size=None)
+
+    async def read_head(self) -> None:
+        """Put the first bytes into `head`. If they are the whole file, its size is known afterwards. Raises `GatewayError`."""
+        try:
+            async with asyncio.timeout(HEAD_TIMEOUT_S):
+                while len(self.head) < HEAD_BYTES:
+                    if not (block := await self._read()):
+                        if self.extent.length is None:
+                            self.extent = self.extent._replace(length=len(self.head), size=len(self.head))
+                        return
+                    self.head += block
+        except TimeoutError:
+            return
+
+    async def blocks(self) -> AsyncIterator[bytes]:
+        """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
+        left, block = self.extent.length, self.head
+        while left != 0 and (block := block or await self._read()):
+            yield block[:left]
+            left, block = None if left is None else max(0, left - len(block)), b""
+        if left:
+            raise translate(EOFError(), name_of_server(self.url))
+
+    def close(self) -> None:
+        """Return the connection to its pool, or close it if the body was not read to its end."""
+        self._raw.release()
+
+    async def _read(self) -> bytes:
+        try:
+            return await (self._inflate() if self._inflater else self._raw.read_block())
+        except (*LIBRARY_ERRORS, zlib.error) as error:
+            raise translate(error, name_of_server(self.url)) from None
+
+    async def _inflate(self) -> bytes:
+        assert self._inflater is not None
+        while True:
+            await asyncio.sleep(0)  # a few bytes may expand to gigabytes
+            if self._inflater.eof and self._compressed:  # gzip may have several members
+                self._inflater = zlib.decompressobj(wbits=47)
+            block = b"" if self._inflater.eof else self._inflater.decompress(self._compressed, BUFFER_BYTES)
+            if self._compressed:
+                self._compressed = self._inflater.unused_data or self._inflater.unconsumed_tail
+            if block:
+                return block
+            if not self._compressed:
+                self._compressed = await self._raw.read_block()
+                if not self._compressed:
+                    if self._inflater.eof:
+                        return b""
+                    raise EOFError
+
+
+class Session:
+    """The requests of one download. `links`: its secrets go only to their servers. The rest: see `Job`."""
+
+    def __init__(
+        self,
+        network: Network,
+        clock: Clock,
+        links: Sequence[str],
+        headers: Sequence[str],
+        options: Mapping[str, str],
+        local_servers: tuple[str, ...],
+    ) -> None:
+        self.network, self.clock = network, clock
+        self.options, self.local_servers = options, local_servers
+        self.timeout = int(options.get("timeout", TIMEOUT_S))
+        self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
+        scheme = "https" if any(link.startswith("https:") for link in links) else "http"
+        hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
+        self._trusted = [*links, *(f"{scheme}://{host}" for host in hosts)]
+        self._lines = [*([options["header"]] if "header" in options else []), *headers]
+        self._cookies: aiohttp.CookieJar | None = None
+        self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
+        """By server that has asked for Digest authentication (RFC 7616)."""
+
+    def trusts(self, url: str) -> bool:
+        """Return whether the server of `url` may get the secrets."""
+        return is_trusted(url, self._trusted)
+
+    def speaks_http(self, url: str) -> bool:
+        """Return whether a link is fetched with HTTP, as FTP links are from an HTTP proxy."""
+        target = split(url)
+        if target.scheme == "ftp" and self.options.get("proxy-method") != "tunnel":
+            proxy = self.network.proxy_for(target, self.options, self.local_servers)
+            return proxy is not None and not proxy.is_socks
+        return target.scheme in ("http", "https")
+
+    async def get(
+        self, link: str, headers: Mapping[str, str], *, address: str = "", plain_hops: int = 0, method: str = "GET"
+    ) -> Response:
+        """Request a link and follow its redirects. Raises `GatewayError` unless that ends in a success.
+
+        `address`: begin there, because the link has led there before. The first `plain_hops` requests don't get `headers`.
+        """
+        url = address or link
+        try:
+            for redirects in range(MAX_REDIRECTS + 1):
+                raw = await self._send(method, link, url, headers if redirects >= plain_hops else {})
+                try:
+                    if 200 <= raw.status < 300:
+                        return Response(raw, url, redirects)
+                    if raw.status not in REDIRECTS or "Location" not in raw.headers:
+                        raise self._refusal(link, url, raw)
+                except BaseException:
+                    raw.release()
+                    raise
+                raw.release()
+                url = self._follow(url, raw.headers["Location"])
+            raise GatewayError(retry.REDIRECT_LOOP, "failure.redirects")
+        except GatewayError as error:
+            error.is_redirected = url != link
+            if name_of_server(url) != name_of_server(link):
+                error.message = message("failure.redirected", error=error.message, host=name_of_server(link))
+            raise
+
+    def _follow(self, url: str, location: str) -> str:
+        """Return the target of a redirect (RFC 3986, section 5.2)."""
+        if split(location).scheme == "magnet":
+            raise Redirected(clean_link(location))
+        try:
+            target = str(_parse(url).join(_parse(location.strip())))
+        except ValueError:
+            target = ""
+        if not split(target).host or split(target).scheme not in PORTS:
+            scheme = split(location).scheme[:20] or "?"
+            raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme))
+        if not self.speaks_http(target):
+            raise Redirected(target)
+        return target
+
+    def _refusal(self, link: str, url: str, raw: aiohttp.ClientResponse) -> GatewayError:
+        host = name_of_server(url)
+        if raw.status == 407 and (proxy := self.network.proxy_for(split(url), self.options, self.local_servers)):
+            return proxy_error(proxy, retry.UNKNOWN_ERROR, message("proxy.refused", host=host, reply="407"))
+        has_login = self._login(link, link) or any(line.lower().startswith("authorization:") for line in self._lines)
+        if raw.status == 401 and has_login and not self.trusts(url):
+            return GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=host), status=401)
+        return status_error(raw.status, host, retry_after_of(raw.headers, self.clock.now()))
+
+    async def _send(self, method: str, link: str, url: str, extra: Mapping[str, str]) -> aiohttp.ClientResponse:
+        """Send one request, and once more if the server asks for Digest authentication."""
+        route, server, login = None, name_of_server(url), self._login(link, url)
+        try:
+            parsed = _parse(url).with_user(None).with_fragment(None)
+            # The check must see the host that aiohttp will use.
+            route = await self.network.route(split(str(parsed.origin())), self.options, self.local_servers)
+            headers = self._headers(link, url, parsed)
+            headers.update(extra)
+            raw = await self._request(route, method, parsed, headers, login)
+            is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
+            if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
+                raw.release()
+                user, _, password = login.decode(errors="replace").partition(":")
+                self._digests[parsed.origin()] = aiohttp.DigestAuthMiddleware(user, password)
+                raw = await self._request(route, method, parsed, headers, login)
+            if "Set-Cookie" in raw.headers:
+                if self._cookies is None:
+                    self._cookies = aiohttp.CookieJar(unsafe=True, quote_cookie=False)  # `unsafe`: also of IP addresses
+                self._cookies.update_cookies_from_headers(raw.headers.getall("Set-Cookie"), parsed)
+        except LIBRARY_ERRORS as error:
+            raise translate(error, server, route.proxy if route else None) from None
+        return raw
+
+    async def _request(
+        self, route: Route, method: str, url: URL, headers: CIMultiDict[str], login: bytes
+    ) -> aiohttp.ClientResponse:
+        proxy, proxy_url, digest = route.proxy, None, self._digests.get(url.origin()) if login else None
+        # As in aria2 and curl, Basic (RFC 7617) is sent unasked: some servers answer 404 without it.
+        if login and digest is None and "Authorization" not in headers:
+            headers = CIMultiDict(headers, Authorization=f"Basic {base64.b64encode(login).decode()}")
+        if proxy and (proxy.is_socks or (url.scheme == "http" and self.options.get("proxy-method") == "tunnel")):
+            client = await self.network.tunneling_pool(route)
+        else:
+            client = self.network.pool(route.reach)
+            if proxy:
+                proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
+                proxy_url = proxy_url.with_user(proxy.user).with_password(proxy.password) if proxy.user else proxy_url
+        has_tls = url.scheme == "https" or (proxy is not None and proxy.scheme == "https")
+        return await client.request(
+            method,
+            url,
+            headers=headers,
+            allow_redirects=False,
+            proxy=proxy_url,
+            ssl=await self.network.tls_context() if has_tls else True,
+            timeout=aiohttp.ClientTimeout(
+                connect=2 * self.connect_timeout, sock_connect=self.connect_timeout, sock_read=self.timeout
+            ),
+            middlewares=(digest,) if digest else (),
+        )
+
+    def _login(self, link: str, url: str) -> bytes:
+        """Return `USER:PASSWORD` for a request: from its address, its link, or the options. Empty if there is none."""
+        trusted = self.trusts(url)
+        login = split(url).login or (split(link).login if trusted or is_trusted(url, [link]) else None)
+        if login:
+            return unquote_to_bytes(login if ":" in login else f"{login}:")
+        prefix = "ftp" if url.startswith("ftp:") else "http"
+        user = self.options.get(f"{prefix}-user") if trusted else None
+        return f"{user}:{self.options.get(f'{prefix}-passwd', '')}".encode() if user else b""
+
+    def _headers(self, link: str, url: str, parsed: URL) -> CIMultiDict[str]:
+        """Return the headers for `url`, to which `link` has led. As in aria2, a header overrides an option."""
+        lines, referer = self._lines, self.options.get("referer", "")
+        if referer == "*":
+            referer = str(_parse(link).with_user(None).with_fragment(None))
+        if not self.trusts(url):
+            lines, referer = list(public_headers(lines)), public_link(referer)
+        given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
+        headers = CIMultiDict((name, value) for name, value in given if name.lower() not in TRANSFER_HEADERS)
+        for name, value in self._default_headers(referer, has_origin="Origin" in headers):
+            if value:
+                headers.setdefault(name, value)
+        if self._cookies is not None and (received := self._cookies.filter_cookies(parsed)):
+            entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
+            kept = [pair for pair in entered if pair and pair.partition("=")[0] not in received]
+            headers["Cookie"] = "; ".join([*kept, *(f"{name}={one.coded_value}" for name, one in received.items())])
+        return headers
+
+    def _default_headers(self, referer: str, *, has_origin: bool) -> Iterator[tuple[str, str]]:
+        yield "User-Agent", self.options.get("user-agent", USER_AGENT)
+        yield "Referer", referer.strip()
+        yield "Accept-Encoding", "identity"
+        if self.options.get("no-want-digest-header") != "true":
+            yield "Want-Digest", "SHA-512;q=1, SHA-256;q=1, SHA;q=0.1"  # aria2 verifies the answer (RFC 3230)
+        if self.options.get("http-no-cache") == "true":
+            yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
+        if has_origin:
+            yield OUTGOING, "1"
+
+
+def name_of_server(url: str) -> str:
+    """Return the host of a link, with its port unless that is the usual one."""
+    target: Url = split(url)
+    return target.host if target.port == PORTS.get(target.scheme) else f"{target.host}:{target.port}"
+
+
+def _parse(link: str) -> URL:
+    """Parse a link, and encode only what can't be sent: any other change would break its signature. Raises `ValueError`."""
+    scheme, slashes, rest = link.partition("//") if re.match(r"(?:[A-Za-z]+:)?//", link) else ("", "", link)
+    authority = re.split(r"[/?#]", rest, maxsplit=1)[0] if slashes else ""
+    tail = _UNSAFE.sub(lambda found: quote(found[0], errors="surrogateescape"), rest[len(authority) :])
+    login, at, server = authority.rpartition("@")
+    server = server.lower() if server.isascii() else URL(f"//{server}").raw_authority
+    return URL(f"{scheme.lower()}{slashes}{login}{at}{server}{tail}", encoded=True)

@@ -1,0 +1,110 @@
+"""Decide whether two responses belong to one version of a file. Sections are those of RFC 9110."""
+
+import re
+import zlib
+from collections.abc import Mapping
+from enum import Enum
+
+import msgspec
+
+from ariacluster_node.gateway.response_headers import encoding_of, media_type_of, parse_date, server_time
+
+MAX_ETAG_CHARS = 200
+"""A longer ETag is kept only as a checksum, and counts as weak."""
+
+FRESH_MS = 60_000
+"""A more recent date proves little: scripts send the current time, and a file may change twice in a second (8.8.2.2)."""
+
+_STRONG = re.compile(r'"[\x21\x23-\x7e]*"')
+_PARTS = re.compile(r'(?:etag:("[^"]*"))? ?(?:date:(.*))?')
+
+
+class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a response says about its file. Unknown fields are empty or 0.
+
+    `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
+    """
+
+    size: int = 0
+    etag: str = ""
+    last_modified: str = ""
+    date: int = 0
+    head: str = ""
+    media_type: str = ""
+    encoding: str = ""
+
+    @property
+    def modified(self) -> int:
+        """The modification date in ms since the epoch."""
+        return parse_date(self.last_modified)
+
+    @property
+    def strong_etag(self) -> str:
+        return self.etag if _STRONG.fullmatch(self.etag) else ""
+
+    @property
+    def strong_date(self) -> str:
+        """The modification date, unless it is too recent to identify the version."""
+        return self.last_modified if self.modified <= self.date - FRESH_MS else ""
+
+    @property
+    def validator(self) -> str:
+        """The strong validators as they are stored with a task; see `match`."""
+        etag, date = self.strong_etag, self.strong_date
+        return " ".join(part for part in (etag and f"etag:{etag}", date and f"date:{date}") if part)
+
+
+class Verdict(Enum):
+    SAME = "same"
+    CHANGED = "changed"
+    CHECK_HEAD = "the same if the first bytes are: the machines of one site often have their own ETags"
+    CHECK_DATE = "the same if the date moves again: a script sends the current time"
+
+
+def version_of(headers: Mapping[str, str], size: int | None, head: str, now: int) -> Version:
+    """Return the version of a successful response. `now` (ms) is used if the server sends no date."""
+    etag, last_modified = headers.get("ETag", "").strip(), headers.get("Last-Modified", "").strip()
+    if len(etag) > MAX_ETAG_CHARS or not etag.isascii():
+        etag = f"W/{zlib.crc32(etag.encode(errors='surrogateescape')):08x}"
+    return Version(
+        size=size or 0,
+        etag=etag,
+        last_modified=last_modified if parse_date(last_modified) else "",
+        date=server_time(headers, now),
+        head=head,
+        media_type=media_type_of(headers).encode("ascii", "replace").decode(),
+        encoding=encoding_of(headers).encode("ascii", "replace").decode(),
+    )
+
+
+def compare(known: Version, seen: Version) -> Verdict:
+    """Compare a response with the version of the bytes that were downloaded before it."""
+    if _differ(known.size, seen.size) or _differ(known.head, seen.head):
+        return Verdict.CHANGED
+    if _differ(known.etag.removeprefix("W/"), seen.etag.removeprefix("W/")):
+        return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED
+    if known.strong_etag and seen.strong_etag:
+        return Verdict.SAME
+    # Without a date to compare with, a file that was modified after the download began is still another one.
+    if _differ(known.modified, seen.modified) or (not known.modified and 0 < known.date < seen.modified):
+        return Verdict.CHANGED if known.strong_date or seen.strong_date else Verdict.CHECK_DATE
+    return Verdict.SAME
+
+
+def share_validator(one: Version, other: Version) -> bool:
+    return bool(one.etag and one.etag == other.etag) or bool(one.modified and one.modified == other.modified)
+
+
+def _differ(one: object, other: object) -> bool:
+    return bool(one and other and one != other)
+
+
+def match(one: str, other: str) -> bool:
+    """Return whether two validators confirm that two files of the same size are the same. ETags decide if both have one."""
+    (etag, date), (other_etag, other_date) = _parts(one), _parts(other)
+    return etag == other_etag if etag and other_etag else bool(date) and date == other_date
+
+
+def _parts(text: str) -> tuple[str, str]:
+    found = _PARTS.fullmatch(text)
+    return (found[1] or "", found[2] or "") if found else (text, "")
