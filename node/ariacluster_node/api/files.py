@@ -3,7 +3,7 @@
 import ipaddress
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
-from contextlib import closing, suppress
+from contextlib import aclosing, closing, suppress
 from email.utils import formatdate
 from urllib.parse import quote, urlencode
 
@@ -269,7 +269,8 @@ async def _send_file(request: web.Request, content: FileContent, *, inline: bool
             status = 206
             headers["Content-Range"] = f"bytes {start}-{stop - 1}/{content.length}"
     headers["Content-Length"] = str(stop - start)
-    return await _stream(request, web.StreamResponse(status=status, headers=headers), content.read(start, stop))
+    async with aclosing(content.read(start, stop)) as blocks:
+        return await _stream(request, web.StreamResponse(status=status, headers=headers), blocks)
 
 
 def _parse_range(first: str, last: str, length: int) -> tuple[int, int]:

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS
+from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS, size
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.task import name_of_url
@@ -97,6 +97,11 @@ def unusable_name(job: Job) -> str:
 def should_seed(job: Aria2Job) -> bool:
     """Return whether the torrent should be seeded. aria2's own flag is briefly true for every finished torrent."""
     return bool(str(options_of(job).get("seed-time", "0")).strip("0."))
+
+
+def speed_option(job: Job, name: str) -> int:
+    """Return the value of an option in bytes per second, 0 if it is not set."""
+    return int(size().normalize(job.options[name])) if name in job.options else 0
 
 
 def _cap_option(options: dict[str, Any], name: str, default: int, limit: int) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFaile
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
-from ariacluster_node.aria2.download_options import Aria2Job, should_seed, unusable_name
+from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
 from ariacluster_node.aria2.linked_documents import Fault, check_completed, continue_magnet
@@ -25,12 +25,12 @@ from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, famil
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
-from ariacluster_node.gateway.remote_file import ByteRange
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.session import Session
 from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT, IO_ERROR
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.clock import Clock, SystemClock
+from ariacluster_node.system.concurrency import Throttle
 
 log = structlog.get_logger()
 
@@ -70,6 +70,7 @@ class _Running:
 
     job: Aria2Job
     gateway: GatewayDownload
+    read_throttle: Throttle
     split: frozenset[str] = frozenset()
     is_verified: bool = False
 
@@ -98,6 +99,7 @@ class Aria2Downloader:
         self._program: Program | None = None
         self._totals = Aria2Totals()
         self._limits: Aria2Limits | None = None
+        self._read_throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
         self._running: dict[str, _Running] = {}
         self._broken: dict[str, Download] = {}
         """Downloads that count as failed because reading their state has raised an error."""
@@ -159,7 +161,8 @@ class Aria2Downloader:
         """Note a job before aria2 gets it: the download may finish before the response arrives."""
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
-        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify))
+        throttle = Throttle(lambda: speed_option(job, "max-download-limit"))
+        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify), throttle)
         return self._running[job.gid]
 
     async def _add_jobs(self, batch: Sequence[_Running]) -> list[Any]:
@@ -340,14 +343,16 @@ class Aria2Downloader:
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 
-    async def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
-        gateway = running.gateway if (running := self._running.get(gid)) else None
-        if gateway is None or len(gateway.files) != 1 or number != 1:
-            raise Unavailable("failure.no_resume")
+    async def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        if (running := self._running.get(gid)) is None:
+            return
         try:
-            async with contextlib.aclosing(gateway.read(gateway.files[0], ByteRange(start, stop))) as blocks:
+            async with contextlib.aclosing(running.gateway.read(path, start, stop)) as blocks:
                 async for block in blocks:
-                    yield block
+                    while block:
+                        length = await self._read_throttle.take(await running.read_throttle.take(len(block)))
+                        yield block[:length]
+                        block = block[length:]
         except GatewayError as error:
             raise Unavailable(error.message) from None
 
@@ -367,7 +372,11 @@ class Aria2Downloader:
         download = fold(gid, family)
         if (running := self._running.get(gid)) is None:
             return replace(download, seeding=False)
-        job, gateway = running.job, running.gateway
+        job, gateway, steering = running.job, running.gateway, running.gateway.steering
+        # With this option, aria2 would give up a connection that waits for a reader's.
+        steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
+        steering.size = download.total
+        download = replace(download, extra_bytes=steering.extra_bytes)
         if job.document is None and gateway.files:
             file = gateway.files[0]
             name = file.final_name or unusable_name(job)
@@ -518,7 +527,7 @@ class NoDownloader:
     async def detail(self, gid: str) -> None:
         """There are no downloads."""
 
-    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         raise Unavailable("engine.witness")
 
     async def set_limits(self, limits: Aria2Limits) -> None:

@@ -1,6 +1,6 @@
 """The interface of the downloader, and the values that it takes and returns."""
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -37,6 +37,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     validator: str = ""
     retry_after: int = 0
+    extra_bytes: int = 0
+    """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
@@ -150,9 +152,12 @@ class Downloader(Protocol):
     async def detail(self, gid: str) -> Detail | None:
         """Return the details of a download, None if it is not running."""
 
-    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
-        """Yield a range of a running download's file from its server, in the version that is being downloaded. `number`: see
-        `DetailFile`. Raises `Unavailable` if that fails, or if the link doesn't allow more requests."""
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """Steer a running download to the byte `start` of the file `path`. Call it for as long as a reader waits.
+
+        If aria2 won't get that byte soon, yield the first bytes of the range from the server, in the version that is being
+        downloaded. Yields nothing, or raises `Unavailable`, if the reader must wait for aria2.
+        """
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         """Set the limits, for later restarts, too. Running downloads continue. If this raises `Unavailable`, the limits apply

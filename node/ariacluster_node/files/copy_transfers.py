@@ -7,7 +7,7 @@ follow a download that is still running. All bytes are compared with the complet
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import closing
 from functools import partial
 from typing import TypeVar
@@ -15,10 +15,10 @@ from typing import TypeVar
 import msgspec
 import structlog
 
-from ariacluster.domain import aria2_options
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable, explain
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.protocol.resources import TaskFileResource, TaskFilesResource
+from ariacluster_node.aria2.download_options import speed_option
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Downloader, Job
 from ariacluster_node.cluster.peer_client import FileRange, PeerClient
 from ariacluster_node.files.task_files import FileContent, TaskFiles
@@ -26,7 +26,7 @@ from ariacluster_node.state.file_locations import sources_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.retry import COPY_FAILED, DISK_FULL, IO_ERROR
 from ariacluster_node.storage.incoming_copies import IncomingFolder
-from ariacluster_node.system.concurrency import run_both
+from ariacluster_node.system.concurrency import Throttle, run_both
 
 log = structlog.get_logger()
 
@@ -46,24 +46,6 @@ MAX_RETRY_DELAY_S = 2.0
 
 SPEED_WINDOW_S = 0.9
 """Shortest time over which a speed is measured. The worker polls once per second, and after each event."""
-
-
-class Throttle:
-    """Limit the speed of all its users together. `limit` returns bytes per second, 0 for no limit."""
-
-    def __init__(self, limit: Callable[[], int]) -> None:
-        self._limit = limit
-        self._free_at = 0.0
-
-    async def take(self, wanted: int) -> int:
-        """Wait for a turn, and return how many of the `wanted` bytes may pass: at most those of a quarter of a second."""
-        if (limit := self._limit()) <= 0:
-            return wanted
-        granted, now = min(wanted, max(1, limit // 4)), asyncio.get_running_loop().time()
-        turn = max(now, self._free_at)
-        self._free_at = turn + granted / limit
-        await asyncio.sleep(turn - now)
-        return granted
 
 
 class FileSender:
@@ -355,8 +337,8 @@ class CopyDownloader:
     async def detail(self, gid: str) -> Detail | None:
         return await self._aria2.detail(gid)
 
-    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
-        return self._aria2.read(gid, number, start, stop)
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        return self._aria2.read(gid, path, start, stop)
 
     async def set_limits(self, limits: Aria2Limits) -> None:
         self._limits = limits
@@ -373,7 +355,7 @@ class CopyDownloader:
         self._aria2.on_change(callback)
 
     def _receiver(self, job: Job) -> FileReceiver:
-        limit = int(aria2_options.size().normalize(job.options.get("max-download-limit", "0")))
+        limit = speed_option(job, "max-download-limit")
         throttles = (Throttle(lambda: limit), self._throttle)
         incoming = IncomingFolder(job.folder)
         # A job with links can get its file from the origin instead.

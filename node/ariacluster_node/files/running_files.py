@@ -1,7 +1,8 @@
 """Read a file while aria2 downloads it."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Task, TaskState
@@ -34,15 +35,30 @@ class RunningFile:
             await asyncio.sleep(POLL_INTERVAL_S)
         return gap
 
-    async def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
-        """Yield the bytes from `start` to `stop`."""
+    async def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """Yield the bytes from `start` to `stop`, and steer the download to those that are missing."""
         while start < stop:
-            async for block in read_blocks(self._file, self._entry.path, start, min(stop, await self.wait_for(start))):
-                # The next attempt may have emptied the file while the reader paused.
-                if self._replica.state.tasks.get(self._task.id, self._task).attempt != self._task.attempt:
-                    raise self._stopped()
-                start += len(block)
-                yield block
+            before, gap = start, await self._next_gap(start)
+            source = (
+                read_blocks(self._file, self._entry.path, start, min(stop, gap))
+                if gap > start
+                else self._steer(start, stop)
+            )
+            async with aclosing(source):
+                async for block in source:
+                    # The next attempt may have emptied the file while the reader paused.
+                    if self._replica.state.tasks.get(self._task.id, self._task).attempt != self._task.attempt:
+                        raise self._stopped()
+                    start += len(block)
+                    yield block
+            if start == before:
+                await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _steer(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        with suppress(Unavailable):  # the server's refusal means only that the reader has to wait
+            async with aclosing(self._downloader.read(self._task.id, self._entry.path, start, stop)) as blocks:
+                async for block in blocks:
+                    yield block
 
     async def _next_gap(self, offset: int) -> int:
         # There is no detail while the worker publishes the files.
@@ -56,13 +72,15 @@ class RunningFile:
             return self._entry.length
         if detail is None or all(file.path != self._entry.path for file in detail.files):
             return offset
+        if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file
+            raise self._stopped()
         return next_gap(pieces_of(detail), detail.piece_length, self._entry, offset)
 
     def _stopped(self) -> Unavailable:
         return Unavailable("file_error.stopped", name=self._entry.path)
 
 
-async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncIterator[bytes]:
+async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
     """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read."""
     while start < stop:
         block = await file.read(start, min(BLOCK_BYTES, stop - start))

@@ -1,6 +1,6 @@
 """Files of tasks: which node has them, and reading those on this node."""
 
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import NamedTuple, TypeVar
 
@@ -37,7 +37,7 @@ class FileContent(NamedTuple):
     is_changed: bool = False
     """Whether somebody has changed the file since its download."""
 
-    def read(self, start: int, stop: int) -> AsyncIterator[bytes]:
+    def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read, or will not be downloaded here."""
         return self.running.read(start, stop) if self.running else read_blocks(self.file, self.name, start, stop)
 

@@ -16,6 +16,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, RemoteFile
 from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.gateway.steering import STEP_BYTES, Steering
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
 
@@ -56,6 +57,7 @@ class GatewayDownload:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
+        self.steering = Steering()
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
@@ -127,8 +129,10 @@ class GatewayDownload:
 
         async def blocks() -> AsyncIterator[bytes]:
             try:
-                async for block in response.blocks():
-                    yield block
+                with self.steering.stream(file.name, wanted.start) as stream:
+                    async for block in response.blocks():
+                        yield block
+                        await self.steering.pace(stream, len(block))
             except GatewayError as error:
                 mirror.error = error
                 raise
@@ -149,16 +153,23 @@ class GatewayDownload:
         encoding = {"Content-Encoding": "gzip"} if response.headers.get("Content-Encoding") == "gzip" else {}
         return _reply(response, response.blocks(), encoding)
 
-    async def read(self, file: RemoteFile, wanted: ByteRange) -> AsyncGenerator[bytes, None]:
-        """Yield a range of a file from a server that allows more requests. Raises `GatewayError`."""
-        mirror = next((one for one in file.mirrors if one.allows_more_requests and not one.error), None)
+    async def read(self, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
+        """Implement `Downloader.read`. Raises `GatewayError`."""
+        files = [file for file in self.files if file.name == name]
+        if len(files) != 1 or self.steering.prefer(name, start) or not self.steering.allows_extra_connection:
+            return
+        mirror = next((one for one in files[0].mirrors if one.allows_more_requests and not one.error), None)
         if mirror is None:
-            raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
-        left = None if wanted.stop is None else wanted.stop - wanted.start
-        with closing(await file.open(mirror, wanted)) as response:
+            return
+        stop = min(stop, start + STEP_BYTES)
+        with (
+            self.steering.extra_connection(),
+            closing(await files[0].open(mirror, ByteRange(start, stop), for_reader=True)) as response,
+        ):
             async for block in response.blocks():
-                yield block[:left]
-                if left is not None and (left := left - len(block)) <= 0:
+                self.steering.count_extra(len(block))
+                yield block[: stop - start]
+                if (start := start + len(block)) >= stop:
                     return
 
     # -- results -----------------------------------------------------------------------------------------------------

@@ -106,8 +106,11 @@ class RemoteFile:
         """None until the file has its name."""
         self._has_sent = False
 
-    async def open(self, mirror: Mirror, wanted: ByteRange) -> Response:
-        """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`."""
+    async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
+        """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
+
+        `for_reader`: another version doesn't end the download, whose open connections may still bring all of the old one.
+        """
         now = asyncio.get_running_loop().time
         if error := self.change or (mirror.error if now() < mirror.not_before else None):
             raise error.with_traceback(None)
@@ -116,7 +119,7 @@ class RemoteFile:
         except GatewayError as error:
             mirror.error, mirror.not_before = error, now() + error.retry_after / 1000
             if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in (self._versions or ()):
-                self.change = error
+                self.change = self.change if for_reader else error
             raise
         mirror.error, self._has_sent = None, True
         return response

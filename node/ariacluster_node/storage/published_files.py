@@ -167,6 +167,9 @@ class LocalFile:
             await read_in_thread(partial(add, start))
         return hashed.hexdigest()
 
+    async def is_deleted(self) -> bool:
+        return not (await read_in_thread(partial(os.fstat, self._descriptor))).st_nlink
+
     def is_unchanged(self, published: PublishedFile) -> bool:
         """Return whether length and time are still those of its publication."""
         return is_unchanged(self._status, published.length, published.modified)

@@ -21,6 +21,24 @@ def until_next(period: float) -> float:
     return period - asyncio.get_running_loop().time() % period
 
 
+class Throttle:
+    """Limit the speed of all its users together. `limit` returns bytes per second, 0 for no limit."""
+
+    def __init__(self, limit: Callable[[], int]) -> None:
+        self._limit = limit
+        self._free_at = 0.0
+
+    async def take(self, wanted: int) -> int:
+        """Wait for a turn, and return how many of the `wanted` bytes may pass: at most those of a quarter of a second."""
+        if (limit := self._limit()) <= 0:
+            return wanted
+        granted, now = min(wanted, max(1, limit // 4)), asyncio.get_running_loop().time()
+        turn = max(now, self._free_at)
+        self._free_at = turn + granted / limit
+        await asyncio.sleep(turn - now)
+        return granted
+
+
 class WakeEvent:
     """Wakes a loop. Calls before the loop continues count as one."""
 

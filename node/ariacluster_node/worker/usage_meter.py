@@ -53,7 +53,8 @@ class UsageMeter:
             before, download = self._seen[gid], downloads[gid]
             self._uploaded += round(download.upload_speed * (now - self._seen_at))
             reads_partial_data = gid in self._resumed and (not before.completed or before.total != download.total)
-            if not reads_partial_data and (count := download.completed - before.completed) > 0:
+            count = 0 if reads_partial_data else max(0, download.completed - before.completed)
+            if count := count + max(0, download.extra_bytes - before.extra_bytes):
                 self._downloaded += count
                 self._by_tag.update({f"{key}={value}": count for key, value in task.spec.tags.items()})
         self._seen, self._seen_at = {gid: downloads[gid] for gid in self._tasks}, now

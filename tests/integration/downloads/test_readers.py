@@ -17,7 +17,7 @@ import pytest_asyncio
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
-from tests.support.servers import torrent
+from tests.support.servers import origin, torrent
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
 
@@ -75,3 +75,66 @@ async def test_torrent_begins_with_start_and_index(cluster: Cluster, tmp_path: P
         assert await film.read(INDEX, SIZE) == content[INDEX:]
         assert await film.read(0, 6 * MB) == content[: 6 * MB]
         assert await film.downloaded() < SIZE / 3
+
+
+@pytest.mark.parametrize(
+    ("server", "options"),
+    [({"link": 2 * MB}, {}), ({}, {"max-download-limit": "2M"}), ({"rate": 2 * MB}, {"split": "1"})],
+    ids=["slow uplink", "speed limit", "one slow connection"],
+)
+async def test_player_gets_index_start_and_middle_first(
+    cluster: Cluster, server: dict[str, int], options: dict[str, str]
+) -> None:
+    path = f"/bytes/{SIZE}/film.mp4"
+    async with origin.serving() as web, downloading(cluster, web.url(path, **server), options=options) as film:
+        content = web.body(path)
+        for start, stop in ((INDEX, SIZE), (0, 6 * MB), (33 * MB, 38 * MB)):
+            assert await film.read(start, stop) == content[start:stop]
+        assert await film.downloaded() < SIZE / 2
+        assert web.served[path] < 0.8 * SIZE, "socket buffers hold a few megabytes for each connection"
+
+
+async def test_many_readers_cost_one_more_copy_and_count_as_traffic(cluster: Cluster) -> None:
+    size, path = 6 * MB, f"/bytes/{6 * MB}/film.mp4"
+
+    async def used() -> int:
+        _, statistics = await cluster.nodes[0].get("/statistics")
+        return sum(uplink["used"] for uplink in statistics["uplinks"])
+
+    async with (
+        origin.serving() as web,
+        downloading(cluster, web.url(path, rate=1000), options={"split": "1"}) as film,
+    ):
+        before = await used()
+        await until(lambda: web.served[path] > 1000, "the download runs")
+        web.throttle(path, MB)
+        parts = await asyncio.gather(*(film.read(size - 2 * MB, size) for _ in range(30)))
+        assert set(parts) == {web.body(path)[-2 * MB :]}
+        assert size + 2 * MB <= web.served[path] <= 2 * size + 4 * MB
+
+        async def is_counted() -> bool:
+            return await used() - before >= size + 2 * MB
+
+        await until(is_counted, "the readers' bytes are counted", timeout=30)
+
+
+@pytest.mark.parametrize("server", [{"token": "9f86d081884c7d659a2feaa0"}, {"etag": ""}], ids=["token", "no validator"])
+async def test_reader_waits_if_link_allows_one_request(cluster: Cluster, server: dict[str, str]) -> None:
+    size, path = 6 * MB, f"/bytes/{6 * MB}/film.mp4"
+    async with origin.serving() as web, downloading(cluster, web.url(path, rate=3 * MB, quota=1, **server)) as film:
+        assert await film.read(size - 1000, size) == web.body(path)[-1000:]
+        assert web.requests[path] == 1
+
+
+async def test_reader_neither_gets_a_new_version_nor_ends_the_download(cluster: Cluster) -> None:
+    size, path = 8 * MB, f"/bytes/{8 * MB}/film.mp4"
+    async with origin.serving() as web:
+        old = web.body(path)
+        # The running response keeps the old version: only the reader's request is redirected.
+        url = web.url(path, rate=3 * MB)
+        async with downloading(cluster, url, options={"split": "1"}) as film:
+            web.expire(path, to=web.put("/new.mp4", bytes(size)))
+            assert await film.read(size - 1000, size) == old[-1000:]
+            [task] = await cluster.finished([film.task])
+            assert web.requests["/new.mp4"] > 0
+            assert (task["status"], task["attempt"]) == ("completed", 1)

@@ -1,6 +1,6 @@
 """An in-memory downloader that the test controls."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
 import msgspec
 
@@ -92,7 +92,7 @@ class FakeDownloader:
             files=files, servers=servers, piece_length=download.total // PIECES, piece_count=PIECES, pieces=pieces
         )
 
-    def read(self, gid: str, number: int, start: int, stop: int) -> AsyncIterator[bytes]:
+    def read(self, gid: str, path: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         raise Unavailable("failure.no_resume")
 
     async def set_limits(self, limits: Aria2Limits) -> None:
