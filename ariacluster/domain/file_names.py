@@ -59,7 +59,7 @@ _EXTENSION = re.compile(
 )
 """The end of a name by which programs recognize a file, or find the other volumes of an archive."""
 
-_HASH = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16}")
+_HASH = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]{0,15}[0-9])(?=[0-9]{0,15}[A-Za-z])[A-Za-z0-9]{16}")
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
@@ -214,7 +214,9 @@ def _fields(header: str) -> dict[str, str]:
 
 def _unescape(quoted: str) -> str:
     """Remove the backslashes that escape the next character (RFC 9110, section 5.6.4)."""
-    return re.sub(r'\\(["\\])' if _WINDOWS_PATH.match(quoted) else r"\\(.)", r"\1", quoted)
+    if _WINDOWS_PATH.match(quoted):
+        return re.sub(r'\\(["\\])', r"\1", quoted)
+    return re.sub(r"\\(.)", r"\1", quoted)
 
 
 def _extended(value: str) -> str:

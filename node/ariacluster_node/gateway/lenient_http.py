@@ -14,7 +14,7 @@ MAX_HEAD_BYTES = 64 * 1024
 
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
-_FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]*:[ \t]*([^\0\r]*)\r*")
+_FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]*:[ \t]*+([^\0\r]*)\r*")
 _INTERIM = re.compile(rb"HTTP/\S+ +1\d\d")
 
 
