@@ -3,13 +3,11 @@
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import FailureKind, Task, TaskSpec
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Command, Complete, Fail
+from ariacluster_node.state.commands import Command, Complete
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.system.status_report import Progress, StatusReport
@@ -19,7 +17,6 @@ from ariacluster_node.worker.reconcile import (
     DeleteStaging,
     PublishFiles,
     RemoveDownload,
-    ReportFailed,
     StartTransfer,
     StopTransfer,
     Transfer,
@@ -63,6 +60,7 @@ class Running:
     saved_at: int = 0
     code: int = 0
     message: str = ""
+    kind: FailureKind | None = None
     retry_after: int = 0
 
 
@@ -189,6 +187,8 @@ class Machine(NodeModel):
                     completed=self.data[gid].got,
                     error_code=running.code,
                     error_message=running.message,
+                    error_kind=running.kind,
+                    retry_after=running.retry_after,
                 ),
             )
         actions = self.plan()
@@ -246,8 +246,6 @@ class Machine(NodeModel):
                 self.coming.pop(task_id, None)
             case PublishFiles(task):
                 self._move_files(task)
-            case ReportFailed(task, _) if isinstance(command, Fail) and task.id in self.aria2:
-                return msgspec.structs.replace(command, retry_after=self.aria2[task.id].retry_after)
         return command
 
     # -- publishing -----------------------------------------------------------------------------------------------
@@ -296,13 +294,13 @@ class Machine(NodeModel):
             origin = self.fleet.origin_of(running.spec)
             if not running.asked:
                 running.asked = True
-                answer = origin.answer(
+                error = origin.answer(
                     running.spec.urls[0], resumes=data.got > 0, others=self.fleet.active_at(origin.name)
                 )
                 running.status, running.total = "active", self.fleet.sizes[gid]
-                if answer.code:
-                    running.status = "error"
-                    running.code, running.message, running.retry_after = answer
+                if error:
+                    running.status, running.code, running.message = "error", error.code, error.message
+                    running.kind, running.retry_after = error.kind, error.retry_after
                     continue
                 data.control = True
             if origin.down:

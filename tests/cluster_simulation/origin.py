@@ -1,15 +1,9 @@
 """Simulated origin servers."""
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
-
-class Answer(NamedTuple):
-    """A server's response to a new download: aria2's code (0 for success) and message."""
-
-    code: int = 0
-    message: str = ""
-    retry_after: int = 0
+from ariacluster_node.gateway.errors import GatewayError, host_error, status_error
+from ariacluster_node.state.retry import CANNOT_RESUME, NO_CONNECTION
 
 
 @dataclass
@@ -27,16 +21,16 @@ class Origin:
     needs_link: set[str] = field(default_factory=set)
     """Paths that it refuses."""
 
-    def answer(self, url: str, *, resumes: bool, others: int) -> Answer:
-        """Respond to a download that starts while `others` are running."""
+    def answer(self, url: str, *, resumes: bool, others: int) -> GatewayError | None:
+        """Return the error of a download that starts while `others` are running."""
         if self.down:
-            return Answer(6, "network problem")
+            return host_error(NO_CONNECTION, self.name, ConnectionRefusedError())
         if self.gone:
-            return Answer(3, "resource not found")
+            return status_error(404, self.name, 0)
         if url in self.needs_link:
-            return Answer(22, "The response status is not successful. status=403")
+            return status_error(403, self.name, 0)
         if self.at_most and others >= self.at_most:
-            return Answer(22, "The response status is not successful. status=429", self.retry_after)
+            return status_error(429, self.name, self.retry_after)
         if resumes and not self.ranges:
-            return Answer(8, "server does not support resume")
-        return Answer()
+            return GatewayError(CANNOT_RESUME, "failure.no_resume")
+        return None

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -92,14 +93,13 @@ ENDS = (
     *((FailureKind.NODE, code, "") for code in (0, 7, 9, 17)),
     *((FailureKind.CONTENT, code, "é ☃") for code in (8, 10, 32)),
     (FailureKind.THROTTLED, 29, ""),
-    (FailureKind.THROTTLED, 22, "The response status is not successful. status=429"),
-    (FailureKind.LINK, 3, "status=404"),
-    (FailureKind.LINK, 22, "The response status is not successful. status=403"),
-    (FailureKind.ORIGIN, 22, "The response status is not successful. status=503"),
+    *((error.kind, error.code, error.message) for error in (status_error(n, "one", 0) for n in (429, 404, 403, 500))),
+    *((FailureKind.UNREACHABLE, code, "") for code in (19, 102)),
+    *((FailureKind.ORIGIN, code, "") for code in (104, 105, 106, 108)),
     (FailureKind.LOST, -1, ""),
-    (FailureKind.ORIGIN, 99_999, "status=999"),
+    (FailureKind.ORIGIN, 99_999, "Unknown."),
 )
-"""Failures of an attempt: kind, aria2 code, message. The last ones come from a faulty node."""
+"""Failures of an attempt: kind, code, message. The last ones come from a faulty node."""
 
 JITTERS = (0.5, 0.0, 0.999, float("nan"), float("inf"), -1.0, 1e300)
 

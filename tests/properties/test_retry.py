@@ -4,30 +4,40 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import TaskSpec, TaskState
+from ariacluster.domain.task import FailureKind, TaskSpec, TaskState
+from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.scheduler.decisions import decide
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Fail, Proposal, Register, Submit
-from ariacluster_node.state.retry import CAUSES, MAX_OUTAGE_MS, cause
+from ariacluster_node.state.retry import (
+    BAD_RESPONSE,
+    CANNOT_RESUME,
+    CAUSES,
+    MAX_OUTAGE_MS,
+    NO_CONNECTION,
+    UNKNOWN_HOST,
+    cause,
+)
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.status_report import NodeView, StatusReport
 
 HOUR_MS = 3_600_000
 MOST_IN_AN_HOUR = 100
 NODES = ("a", "b", "c", "d")
-REFUSED = "Failed to establish connection, cause: Connection refused"
-BUSY = "The response status is not successful. status=503"
+BUSY, STUCK = (FailureKind.THROTTLED, BAD_RESPONSE), (FailureKind.ORIGIN, CANNOT_RESUME)
+STATUS_ERRORS = [status_error(status, "one", 0) for status in (403, 416, 429, 500, 503)]
 
 FAILURES = st.one_of(
-    st.tuples(st.sampled_from([*CAUSES, 0, 30]), st.just("")),
-    st.sampled_from([(1, REFUSED), (22, BUSY), (8, ""), (19, "")]),
+    st.sampled_from([(cause(code, "").kind, code) for code in (*CAUSES, 0, 30)]),
+    st.sampled_from([(error.kind, error.code) for error in STATUS_ERRORS]),
+    st.sampled_from([BUSY, STUCK, (FailureKind.UNREACHABLE, NO_CONNECTION), (FailureKind.UNREACHABLE, UNKNOWN_HOST)]),
 )
 
 
 @settings(max_examples=25, deadline=None)
-@example(story=[(8, ""), (22, BUSY)], jitter=0.5)
+@example(story=[STUCK, BUSY], jitter=0.5)
 @given(story=st.lists(FAILURES, min_size=1, max_size=4), jitter=st.sampled_from([0.0, 0.5, 0.99]))
-def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: float) -> None:
+def test_failures_of_any_kind_are_bounded(story: list[tuple[FailureKind, int]], jitter: float) -> None:
     state, now, begun = ClusterState(), 1_000, list[int]()
     members = [Member(id=node, name=node, address="x", port=1, raft_address="x:2") for node in NODES]
     crew = [
@@ -44,9 +54,9 @@ def test_failures_of_any_kind_are_bounded(story: list[tuple[int, str]], jitter: 
         report(*commands)
         for command in commands:
             assert isinstance(command, Assign)
-            code, message = story[len(begun) % len(story)]
+            kind, code = story[len(begun) % len(story)]
             begun.append(now)
-            report(Fail("t", command.attempt, cause(code, message).kind, code, message, jitter))
+            report(Fail("t", command.attempt, kind, code, "", jitter))
         holds = [hold.until for hold in state.holds.values()]
         holds += [outage.until for outages in state.outages.values() for outage in outages.values()]
         now = min((due for due in (*holds, state.tasks["t"].not_before) if due > now), default=now + 60_000)

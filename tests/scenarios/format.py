@@ -1,5 +1,6 @@
 """Parsing of transcript commands, and formatting of their output."""
 
+import errno
 import re
 import shlex
 from collections.abc import Collection, Iterator
@@ -8,8 +9,11 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import to_text
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.gateway.errors import host_error, status_error
+from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.state.cluster_state import Change
 from ariacluster_node.state.commands import Refusal
+from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -61,13 +65,21 @@ def time(text: str) -> int:
     return int(float(match[1]) * TIMES[match[2]] * 1000)
 
 
-def download(task: str, status: str, named: Named) -> Download:
+def download(task: str, status: str, named: Named, link: str) -> Download:
+    """Build a download. `status=` and `errno=` are errors of the gateway, `code=` and `message=` those of aria2."""
+    error, retry_after = None, time(named.get("retry-after", "0s"))
+    if "status" in named:
+        error = status_error(int(named["status"]), name_of_server(link), retry_after)
+    elif "errno" in named:
+        error = host_error(NO_CONNECTION, name_of_server(link), OSError(getattr(errno, named["errno"]), ""))
     return Download(
         gid=task,
         status=status,
         completed=size(named.get("size", "700MB")),
-        error_code=int(named.get("code", "0")),
-        error_message=named.get("message", ""),
+        error_code=error.code if error else int(named.get("code", "0")),
+        error_message=error.message if error else named.get("message", ""),
+        error_kind=error.kind if error else None,
+        retry_after=retry_after,
     )
 
 

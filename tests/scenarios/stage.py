@@ -300,7 +300,7 @@ class Stage:
             case ["bytes", task]:
                 node.transfer_ends(task)
             case ["aria2", task, status]:
-                node.set_download(task, download(task, status, named))
+                node.set_download(task, download(task, status, named, self.state.tasks[task].spec.urls[0]))
             case ["has"]:
                 yield from holds(node)
             case ["report", what, task]:
@@ -324,11 +324,11 @@ class Stage:
                 return Complete(task, attempt, result_of(row, size(named.get("size", "700MB"))))
         model = NodeModel("", self.state)
         fail = model.perform(
-            ReportFailed(row, download(task, "error", named)), jitter=float(named.get("jitter", "0.5"))
+            ReportFailed(row, download(task, "error", named, row.spec.urls[0])),
+            jitter=float(named.get("jitter", "0.5")),
         )
         assert isinstance(fail, Fail)
-        retry_after = time(named.get("retry-after", "0s"))
-        return Fail(task, attempt, fail.kind, fail.code, fail.message, fail.jitter, retry_after)
+        return msgspec.structs.replace(fail, attempt=attempt)
 
     def _work(self, node: NodeModel, crash_after: str | None, *, unreported: bool = False) -> Iterator[str]:
         """Run plans until one is empty.

@@ -109,7 +109,7 @@ def test_flag_overrides_config_file(started: list[Settings], tmp_path: Path, mon
         ["--nothing"],
         ["--config", "/no"],
         ["--ca-certificate", "/no"],
-        ["--proxy", "socks5://x"],
+        ["--proxy", "gopher://x"],
     ],
 )
 def test_invalid_arguments_exit_with_code_2(

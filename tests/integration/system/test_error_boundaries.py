@@ -11,10 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from ariacluster.domain.file_names import MAX_PATH_DEPTH
 from ariacluster.domain.metalink import MAX_FILES, V4
+from ariacluster_node.aria2.process import MAX_MEMORY_BYTES
 from ariacluster_node.storage.safe_paths import remove
 from ariacluster_node.worker.completion import SMALL_FILE_BYTES
 from tests.integration.downloads.test_copies import stored_on
@@ -93,11 +95,12 @@ async def test_hung_node_exits_with_a_traceback_and_a_stopped_one_does_not(tmp_p
 
 
 async def test_response_that_is_not_utf8_leaves_aria2_running(tmp_path: Path) -> None:
-    response = "HTTP/1.1 200 OK\r\nTransfer-Encoding: \udcff\r\n\r\n"
+    names = ("Transfer-Encoding", "Content-Encoding", "Content-Type", "ETag", "Last-Modified", "Digest", "Set-Cookie")
+    response = "HTTP/1.1 200 \udcff\r\n" + "".join(f"{name}: \udcff\r\n" for name in names) + "\r\nbody"
     async with origin.responding(response) as url, nodes.cluster(tmp_path, 1) as cluster:
         [node] = cluster.nodes
-        task = await add(node, url=url)
-        await shown(node, f"/tasks/{task['id']}", "Transfer encoding \ufffd")
+        [task] = await cluster.finished([(await add(node, url=url))["id"]])
+        assert cluster.path(task).read_bytes() == b"body"
         assert "aria2 exited" not in await node.process.text()
 
 
@@ -180,9 +183,11 @@ async def test_linked_metalink_cannot_take_all_memory(tmp_path: Path) -> None:
             <url>{web.url("/bytes/300000000/a", rate=1_000)}</url></file></metalink>"""
         url = web.put("/a.meta4", document.encode(), "application/metalink4+xml")
         [bad] = await cluster.finished([(await add(node, url=url, max_attempts=1))["id"]])
-        assert bad["status"] == "failed" and "crash" in bad["reason"], bad
+        assert bad["status"] == "failed" and "too small" in bad["reason"], bad
         [good] = await cluster.finished([(await add(node, url=web.url("/bytes/100/small")))["id"]])
         assert good["status"] == "completed"
+        [aria2] = [child for child in psutil.Process(node.process.pid).children() if child.name() == "aria2c"]
+        assert aria2.rlimit(psutil.RLIMIT_DATA)[0] == MAX_MEMORY_BYTES
 
 
 async def test_linked_metalinks_are_followed_within_limits(tmp_path: Path) -> None:
@@ -195,11 +200,17 @@ async def test_linked_metalinks_are_followed_within_limits(tmp_path: Path) -> No
 
         publish("/inner.meta4", "/bytes/100/small", ["small"])
         urls = [
-            publish("/self.meta4", "/self.meta4", ["a.meta4", "b.meta4"]),
+            publish("/self.meta4", "/self.meta4", ["a.meta4"]),
+            publish("/twice.meta4", "/twice.meta4", ["b.meta4", "c.meta4"]),
             publish("/many.meta4", "/bytes/1/x", [str(number) for number in range(MAX_FILES + 1)]),
             publish("/outer.meta4", "/inner.meta4", ["inner.meta4"]),
         ]
-        [endless], [many], [nested] = [await cluster.finished([(await add(node, url=url))["id"]]) for url in urls]
+        [endless], [twice], [many], [nested] = [
+            await cluster.finished([(await add(node, url=url))["id"]]) for url in urls
+        ]
         assert endless["status"] == "failed" and "may list itself" in endless["reason"], endless
+        assert twice["status"] == "completed" and (node.downloads / "c.meta4").exists(), (
+            "only a single file is followed"
+        )
         assert many["status"] == "failed" and "more than 10,000 files" in many["reason"], many
         assert cluster.path(nested).read_bytes() == web.body("/bytes/100/small")

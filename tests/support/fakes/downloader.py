@@ -6,6 +6,7 @@ import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
+from ariacluster_node.gateway.errors import GatewayError
 
 PIECES = 960
 
@@ -134,6 +135,11 @@ class FakeDownloader:
         )
         self._fill_slots()
         self._notify()
+
+    def refuse(self, gid: str, error: GatewayError) -> None:
+        """Fail the download with an error of the gateway."""
+        self._set(gid, error_kind=error.kind)
+        self.fail(gid, error.code, error.message, retry_after=error.retry_after)
 
     def crash(self) -> None:
         """Drop all downloads without an event. Every call raises `Unavailable` until `restart`."""

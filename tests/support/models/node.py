@@ -4,13 +4,14 @@ A plan must not remove a folder that aria2 uses, publish an attempt that had alr
 cluster state locates here.
 """
 
+import msgspec
+
 from ariacluster.domain.task import FINAL, FileEntry, Result, Task, TaskState
-from ariacluster.messages import message
 from ariacluster_node.aria2.interface import Download
-from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, HandoffDone, Start
+from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, HandoffDone, Start
 from ariacluster_node.storage.interface import Receipt, StagingFolder
+from ariacluster_node.worker.attempt_results import download_failed
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
@@ -102,10 +103,7 @@ class NodeModel:
                     return Complete(task.id, task.attempt, receipt.result)
                 return CompleteEarlier(task.id, receipt.attempt, self.id, receipt.result)
             case ReportFailed(task, download):
-                code, text = download.error_code, download.error_message
-                meaning = retry.cause(code, text)
-                sentence = message("failure.aria2_said", error=meaning.message, text=text) if text else meaning.message
-                return Fail(task.id, task.attempt, meaning.kind, code, sentence, jitter)
+                return msgspec.structs.replace(download_failed(task, download), jitter=jitter, fetched=0)
         return None
 
     def _add(self, task: Task, fresh: bool) -> None:

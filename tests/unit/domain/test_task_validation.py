@@ -237,7 +237,7 @@ def test_valid_input_is_normalized(fields: dict[str, Any], attribute: str, value
         "uri-selector": ["best"],
         "timeout": ["soon", "601"],
         "use-head": ["yes"],
-        "all-proxy": ["socks5://127.0.0.1:1080", "http://proxy:port", "http://proxy/path"],
+        "all-proxy": ["socks6://127.0.0.1:1080", "http://proxy:port", "http://proxy/path"],
         "ssh-host-key-md": ["md5=0"],
     }.items(),
 )
@@ -246,6 +246,12 @@ def test_value_that_aria2_would_refuse_is_refused(option: str, values: list[str]
         with pytest.raises(InvalidInput, match="Must be") as raised:
             check(options={option: value})
         assert raised.value.field == f"options.{option}"
+
+
+@pytest.mark.parametrize("scheme", ["http", "https", "socks4", "socks4a", "socks5", "socks5h"])
+def test_proxy_of_any_kind_is_accepted(scheme: str) -> None:
+    options = {"all-proxy": f"{scheme}://me:secret@proxy:1080"}
+    assert check(options=options).options == options
 
 
 def test_values_of_aria2_are_accepted() -> None:

@@ -47,22 +47,13 @@ ORIGIN, NODE, LOST, LINK, CONTENT, THROTTLED, UNREACHABLE = (
         (3, "Resource not found", LINK, False),
         (9, "No space left on device", NODE, True),
         (1, "Got EOF from the server.", ORIGIN, True),
-        (1, "Failed to establish connection, cause: Connection refused", UNREACHABLE, True),
-        (1, "Failed to establish connection, cause: No route to host", UNREACHABLE, True),
+        (102, "", UNREACHABLE, True),
+        (105, "", ORIGIN, False),
+        (106, "", ORIGIN, True),
+        (107, "", LINK, False),
         (19, "Could not resolve host", UNREACHABLE, True),
-        (29, "The response status is not successful. status=502", THROTTLED, True),
-        (29, "The response status is not successful. status=504", THROTTLED, True),
-        (22, "The response status is not successful. status=522", THROTTLED, True),
-        (22, "The response status is not successful. status=404", LINK, False),
-        (22, "The response status is not successful. status=410", LINK, False),
-        (22, "The response status is not successful. status=403", LINK, False),
-        (22, "The response status is not successful. status=401", LINK, False),
-        (22, "The response status is not successful. status=429", THROTTLED, True),
-        (22, "The response status is not successful. status=503", THROTTLED, True),
-        (22, "The response status is not successful. status=418", ORIGIN, True),
         (29, "", THROTTLED, True),
         (24, "Authorization failed.", LINK, False),
-        (1, "status: 403", LINK, False),
         (9, "status=404 is part of some path", NODE, True),
         (32, "", CONTENT, True),
         (28, "", CONTENT, False),
@@ -89,7 +80,7 @@ def test_every_cause_has_a_message(code: int) -> None:
 
 
 def test_data_is_discarded_only_if_unusable() -> None:
-    assert {code for code, meaning in CAUSES.items() if meaning.restart} == {8, 10, 32, 104}
+    assert {code for code, meaning in CAUSES.items() if meaning.restart} == {8, 10, 32, 104, 108}
 
 
 @pytest.mark.parametrize(
@@ -319,7 +310,3 @@ def test_retry_after_applies_only_to_throttling() -> None:
 
 def test_wrong_sftp_password_is_not_retried() -> None:
     assert not cause(1, "SSH authentication failure: Authentication failed (username/password)").retryable
-
-
-def test_failed_handshake_is_a_tls_error() -> None:
-    assert cause(1, "SSL/TLS handshake failure: protocol error").message == "failure.tls"

@@ -13,6 +13,7 @@ from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Ta
 from ariacluster.messages import to_text
 from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
+from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import (
@@ -194,13 +195,11 @@ async def test_failure_has_message_and_code(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
         await downloading(site, node)
-        node.downloader.fail(A, retry.OVERLOADED)
+        node.downloader.refuse(A, status_error(429, "origin.example", 0))
         await until(lambda: node.status_of(A)() == "pending")
     [failure] = node.task(A).failures
     assert (failure.code, failure.kind, failure.attempt) == (22, FailureKind.THROTTLED, 1)
-    assert to_text(failure.message) == (
-        "The server is overloaded or under maintenance. aria2 said: The response status is not successful. status=503."
-    )
+    assert to_text(failure.message) == "origin.example answered with status 429. The server asks for fewer requests."
 
 
 async def test_permanent_failure_ends_task(site: FakeSite) -> None:
