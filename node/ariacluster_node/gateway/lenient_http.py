@@ -15,6 +15,7 @@ MAX_HEAD_BYTES = 64 * 1024
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
 _FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]*:[ \t]*+([^\0\r]*)\r*")
+_DIGEST = re.compile(rb"(?:^|,) ?(Digest .*)", re.IGNORECASE)
 _INTERIM = re.compile(rb"HTTP/\S+ +1\d\d")
 
 
@@ -100,6 +101,9 @@ def _valid_lines(head: bytes) -> Iterator[bytes]:
     fields = dict.fromkeys((found[1].lower(), found[2]) for line in lines if (found := _FIELD.fullmatch(line)))
     is_chunked = any(name == b"transfer-encoding" and b"chunked" in value.lower() for name, value in fields)
     yield status.rstrip(b"\r")
+    for name, value in fields:
+        if name == b"www-authenticate" and (digest := _DIGEST.search(value)):
+            yield name + b": " + digest[1]  # aiohttp reads only the first challenge
     for name, value in fields:
         if name != (b"content-length" if is_chunked else b"transfer-encoding"):
             yield name + b": " + value
