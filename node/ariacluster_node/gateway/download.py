@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
-from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, RemoteFile
 from ariacluster_node.gateway.session import Response, Session
 from ariacluster_node.gateway.steering import STEP_BYTES, Steering
@@ -189,6 +189,8 @@ class GatewayDownload:
 
 def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:
     def rank(error: GatewayError) -> int:
+        if isinstance(error, UnconfirmedMirror):
+            return -1  # it works, and the others may never come back
         # A mirror with another file must not cost the partial data while the others may come back.
         if error.kind in _MOST_HOPEFUL_FIRST and not retry.CAUSES[error.code].restart:
             return _MOST_HOPEFUL_FIRST.index(error.kind)

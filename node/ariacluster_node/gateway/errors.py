@@ -47,6 +47,9 @@ _SERVER_IS_DOWN = frozenset({502, 503, 504, 3, 4, 5, 6})
 
 _CLOSED = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 
+_SERVER_FAULT = "TLSV1_ALERT_INTERNAL_ERROR"
+"""The one TLS alert that is unrelated to the client (RFC 8446, section 6.2). Overloaded servers send it."""
+
 LIBRARY_ERRORS = (aiohttp.ClientError, OSError, ValueError, EOFError, *_PROXY_UNREACHABLE, *_PROXY_REFUSALS)
 """The errors that a link, a server or a proxy can cause in the libraries."""
 
@@ -73,6 +76,13 @@ class Redirected(GatewayError):
     def __init__(self, url: str) -> None:
         super().__init__(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=url.partition(":")[0]))
         self.url = url
+
+
+class UnconfirmedMirror(GatewayError):
+    """A mirror may have another version than the partial file, and no other mirror can tell. It can deliver the whole file."""
+
+    def __init__(self, host: str) -> None:
+        super().__init__(retry.CANNOT_RESUME, message("failure.unconfirmed_mirror", host=host))
 
 
 def status_error(status: int, host: str, retry_after: int) -> GatewayError:
@@ -105,7 +115,7 @@ def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> Ga
         return proxy_error(proxy, direct.code if direct else retry.NO_CONNECTION, _detail(cause))
     if isinstance(cause, ssl.SSLCertVerificationError):
         code, status = retry.UNTRUSTED_CERTIFICATE, GIVE_UP
-    elif isinstance(cause, _CLOSED):
+    elif isinstance(cause, _CLOSED) or getattr(cause, "reason", "") == _SERVER_FAULT:
         code, status = retry.UNKNOWN_ERROR, TRY_AGAIN
     elif isinstance(error, aiohttp.ClientConnectorSSLError | ssl.SSLError):
         code, status = retry.TLS_MISMATCH, GIVE_UP

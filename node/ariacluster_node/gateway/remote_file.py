@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,11 +16,19 @@ from ariacluster.domain.task import FailureKind
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
-from ariacluster_node.gateway.errors import GatewayError, Redirected
+from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
-from ariacluster_node.gateway.session import Response, Session, name_of_server
+from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, name_of_server
 from ariacluster_node.gateway.version_record import VersionRecord, Versions
-from ariacluster_node.gateway.versions import Verdict, Version, compare, share_validator, version_of
+from ariacluster_node.gateway.versions import (
+    Verdict,
+    Version,
+    compare,
+    is_clock,
+    share_validator,
+    version_of,
+    without_differences,
+)
 from ariacluster_node.state import retry
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.credential_detection import has_token, public_link
@@ -193,6 +201,8 @@ class RemoteFile:
             seen = await self._confirm(mirror, response, seen)
         elif self.name in self._record.partial_files and not self._spec.has_checksum:
             raise self._changed(mirror)  # nobody knows which version these bytes have
+        if mirror.key not in self._versions and not self._spec.has_checksum:
+            await self._admit(mirror, response, seen)
         if not response.extent.start:
             self._check_page(response, seen, is_named=bool(disposition))
         if mirror is self.mirrors[0]:
@@ -289,7 +299,7 @@ class RemoteFile:
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
             again = await self._ask_again(mirror, response)
-            if again.modified > seen.modified and compare(known, again) is Verdict.CHECK_DATE:
+            if is_clock(known, seen, again):
                 return replace(kept, last_modified="", date=0)
         elif verdict is Verdict.CHECK_HEAD:
             if (
@@ -297,10 +307,28 @@ class RemoteFile:
                 or not known.head
                 or compare(known, await self._ask_again(mirror, response)) is not Verdict.CHANGED
             ):
-                return replace(kept, etag="") if remembered else kept
+                return without_differences(kept, seen)
         elif verdict is Verdict.SAME:
             return kept
         raise self._changed(mirror)
+
+    async def _admit(self, mirror: Mirror, response: Response, seen: Version) -> None:
+        """Raise `GatewayError` if the file may have been replaced before the first response of a further mirror.
+
+        Its own validators can't show that. It has the same version if it and a known mirror both still have theirs.
+        """
+        versions = self._versions or {}
+        known = [one for one in self.mirrors if (its := versions.get(one.key)) and (its.etag or its.modified)]
+        if not known or any(share_validator(one, seen) for one in versions.values()):
+            return
+        for one in known:
+            with suppress(GatewayError):
+                (await self.open(one, ByteRange(0, HEAD_BYTES))).close()
+                break
+        else:
+            raise UnconfirmedMirror(name_of_server(mirror.link))
+        if compare(seen, await self._ask_again(mirror, response)) is Verdict.CHANGED:
+            raise self._changed(mirror)
 
     async def _ask_again(self, mirror: Mirror, response: Response) -> Version:
         address = response.url if response.url == mirror.address else ""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from enum import Enum
 
 import msgspec
+from msgspec.structs import replace
 
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of, parse_date, server_time
 
@@ -57,7 +58,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Verdict(Enum):
     SAME = "same"
     CHANGED = "changed"
-    CHECK_HEAD = "the same if the first bytes are: the machines of one site often have their own ETags"
+    CHECK_HEAD = "the same if the first bytes are: the machines of one site often have their own ETags or dates"
     CHECK_DATE = "the same if the date moves again: a script sends the current time"
 
 
@@ -84,11 +85,25 @@ def compare(known: Version, seen: Version) -> Verdict:
     if _differ(known.etag.removeprefix("W/"), seen.etag.removeprefix("W/")):
         return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED
     if known.strong_etag and seen.strong_etag:
-        return Verdict.SAME
+        return Verdict.CHECK_HEAD if known.strong_date and _differ(known.modified, seen.modified) else Verdict.SAME
     # Without a date to compare with, a file that was modified after the download began is still another one.
     if _differ(known.modified, seen.modified) or (not known.modified and 0 < known.date < seen.modified):
         return Verdict.CHANGED if known.strong_date or seen.strong_date else Verdict.CHECK_DATE
     return Verdict.SAME
+
+
+def without_differences(known: Version, seen: Version) -> Version:
+    """Return `known` without the validator that differs although the file is the same; see `Verdict.CHECK_HEAD`."""
+    if _differ(known.etag, seen.etag):
+        return replace(known, etag="")
+    return replace(known, last_modified="") if _differ(known.modified, seen.modified) else known
+
+
+def is_clock(known: Version, seen: Version, again: Version) -> bool:
+    """Return whether the modification date keeps step with the server's time. That of a file that is replaced doesn't."""
+    ages = [one.date - one.modified for one in (known, seen, again) if one.modified]
+    has_moved = again.modified > seen.modified and compare(known, again) is Verdict.CHECK_DATE
+    return has_moved and max(ages) - min(ages) <= 1000  # both are rounded to seconds
 
 
 def share_validator(one: Version, other: Version) -> bool:
