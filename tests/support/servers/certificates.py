@@ -14,7 +14,8 @@ from cryptography.x509.oid import NameOID
 def own_certificate(path: Path, *host_names: str) -> ssl.SSLContext:
     """Write a new certificate to `path` (PEM). Return the context of a server that uses it."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "127.0.0.1")])
+    # Of several trusted certificates with one name, OpenSSL tries only the first.
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, path.name)])
     loopback = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
     now = datetime.now(UTC)
     certificate = (

@@ -1,0 +1,239 @@
+"""A completed download has the file that was asked for, and a good file is never refused."""
+
+import asyncio
+import gzip
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.integration.gateway.downloading import (
+    LARGE,
+    MARKS,
+    SMALL,
+    add,
+    assert_downloads,
+    check_all,
+    content,
+    ended,
+    wait_for,
+)
+from tests.support.nodes import Node
+from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+
+pytestmark = MARKS
+
+OLD, NEW = LARGE[:4_000_000], LARGE[:100_000] + LARGE[4_100_000:]
+DATES = ("Wed, 01 Jan 2025 00:00:00 GMT", "Thu, 02 Jan 2025 00:00:00 GMT")
+
+
+class Replacement(NamedTuple):
+    """The file is replaced at half, and its connection breaks."""
+
+    headers: Callable[[int], dict[str, str]] = lambda n: {"ETag": f'"{n}"', "Last-Modified": DATES[n]}
+    new: bytes = NEW
+    options: dict[str, str] = {"max-connection-per-server": "1"}  # noqa: RUF012
+    is_paused: bool = False
+    has_second_task: bool = False
+    delay_s: float = 0
+    if_range: bool = True
+    is_redirected: bool = False
+
+
+REPLACEMENTS = {
+    "broken connection": Replacement(),
+    "paused, then slow": Replacement(options={}, is_paused=True, delay_s=6),
+    "second task": Replacement(options={}, has_second_task=True),
+    "If-Range is ignored": Replacement(if_range=False),
+    "only a weak ETag": Replacement(lambda n: {"ETag": f'W/"{n}"'}),
+    "only a weak ETag, paused": Replacement(lambda n: {"ETag": f'W/"{n}"'}, is_paused=True),
+    "only an ETag without quotes": Replacement(lambda n: {"ETag": f"v{n}"}, if_range=False),
+    "only a long ETag": Replacement(lambda n: {"ETag": f'"{"x" * 300}{n}"'}, if_range=False),
+    "only a date": Replacement(lambda n: {"Last-Modified": DATES[n]}, if_range=False),
+    "only an older date": Replacement(lambda n: {"Last-Modified": DATES[1 - n]}, if_range=False),
+    "the same ETag, another date": Replacement(lambda n: {"ETag": '"1"', "Last-Modified": DATES[n]}, NEW[::-1]),
+    "only larger": Replacement(lambda _: {}, NEW + b"more"),
+    "only shorter than the part": Replacement(lambda _: {}, NEW[:1_500_000]),
+    "behind a redirect": Replacement(is_redirected=True),
+}
+
+
+async def test_replaced_file_is_downloaded_in_one_version(node: Node) -> None:
+    async def check(case: Replacement) -> None:
+        is_replaced, breaks = False, asyncio.Event()
+
+        async def script(request: Request) -> Response:
+            if case.is_redirected and request.path == "/f.bin":
+                return redirect(f"/{is_replaced}/f.bin")
+            if is_replaced:
+                await asyncio.sleep(case.delay_s if len(server.requests) <= requests_before + 2 else 0)
+                return file(request, case.new, case.headers(1), if_range=case.if_range)
+            response = file(request, OLD, case.headers(0))
+            response.cut, response.cut_when = 0 if "Range" in request.headers else len(OLD) // 2, breaks
+            return response
+
+        async with scripted(script) as server:
+            task = await add(node, f"{server.url}/f.bin", options=case.options)
+            await wait_for(node, task, lambda task: task["completed_bytes"] > 1_500_000)
+            if case.is_paused:
+                assert (await node.post(f"/tasks/{task}/pause"))[0] == 200
+                await wait_for(node, task, lambda task: not task["connections"])
+            is_replaced, requests_before = True, len(server.requests)
+            if case.has_second_task:
+                await assert_downloads(node, f"{server.url}/f.bin", case.new)
+            breaks.set()
+            if case.is_paused:
+                assert (await node.post(f"/tasks/{task}/resume"))[0] == 200
+            is_new = await content(node, await ended(node, task)) == case.new
+            assert is_new, "completed with two versions"
+
+    await check_all(check, REPLACEMENTS)
+
+
+async def test_mirror_that_is_first_asked_after_a_replacement_is_not_mixed_in(node: Node) -> None:
+    """Each mirror has its own ETags, so only the first one can tell that the file is another one."""
+
+    async def check(case: tuple[bytes, int]) -> None:
+        current, status = case
+        has_begun = False
+
+        def first(request: Request) -> Response:
+            nonlocal has_begun
+            if has_begun:
+                return file(request, current, {"ETag": f'"a{current is NEW}"'}) if status == 200 else Response(status)
+            has_begun, response = True, file(request, OLD, {"ETag": '"aFalse"'})
+            response.cut = len(OLD) // 2
+            return response
+
+        async with (
+            scripted(first) as one,
+            scripted(lambda request: file(request, current, {"ETag": '"b"'}), "127.0.0.2") as other,
+        ):
+            options = {"split": "1", "uri-selector": "inorder", "max-tries": "1"}
+            task = await ended(node, await add(node, urls=[f"{one.url}/f.bin", f"{other.url}/f.bin"], options=options))
+        is_current = await content(node, task) == current
+        assert is_current, "completed with two versions"
+        if case == (OLD, 200):
+            assert not task["failures"]
+            assert other.requests
+
+    cases = {
+        f"{name}, {status}": (body, status)
+        for name, body in (("same", OLD), ("new", NEW))
+        for status in (200, 404, 503)
+    }
+    await check_all(check, cases)
+
+
+TEXT = b"One line of text.\n" * 5000
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"headers": {"Accept-Encoding": "gzip, deflate, br"}},
+        {"headers": {"accept-encoding": "gzip"}},
+        {"options": {"header": "Accept-Encoding: gzip"}},
+        {"options": {"http-accept-gzip": "true"}},
+        {"headers": {"Range": "bytes=100-199"}},
+        {"headers": {"Range": "bytes=0-", "If-Range": '"0"'}},
+        {"headers": {"If-None-Match": '"1"'}},
+        {"headers": {"If-Modified-Since": DATES[1]}},
+        {"headers": {"Connection": "keep-alive, Upgrade", "Upgrade": "h2c", "TE": "gzip", "Content-Length": "12"}},
+    ],
+    ids=str,
+)
+async def test_pasted_headers_about_the_transfer_are_dropped(node: Node, fields: dict[str, Any]) -> None:
+    def script(request: Request) -> Response:
+        if any(name in request.headers for name in ("Upgrade", "TE", "Content-Length")):
+            return Response(400)
+        if "If-None-Match" in request.headers or "If-Modified-Since" in request.headers:
+            return Response(304)
+        if "gzip" in request.headers.get("Accept-Encoding", ""):
+            return Response(200, {"Content-Encoding": "gzip"}, gzip.compress(TEXT))
+        return file(request, TEXT)
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/x.txt", TEXT, max_attempts=1, **fields)
+
+
+async def test_archive_that_is_labeled_as_encoded_stays_compressed(node: Node) -> None:
+    archive = gzip.compress(TEXT)
+    headers = {"Content-Type": "application/x-gzip", "Content-Encoding": "gzip"}
+    async with scripted(lambda request: file(request, archive, headers)) as server:
+        await assert_downloads(node, f"{server.url}/x.tar.gz", archive)
+
+
+PAGE = b"<!DOCTYPE html>\n<html><head><title>Link expired</title></head><body><p>Link expired.</p></body></html>"
+HTML, BINARY = "text/html; charset=utf-8", "application/octet-stream"
+
+ERROR_PAGES = {
+    **{f"x.{suffix}": (HTML, PAGE) for suffix in ("pth", "pt", "ckpt", "h5", "npz", "q4km", "7z.001", "PTH")},
+    "sentence.rar": (HTML, b"Link expired. Ask for a new one."),
+    "sentence.ckpt": ("TEXT/HTML", "Link expired – désolé.\n".encode()),
+    "comment.onnx": (HTML, b"\xef\xbb\xbf\n\n<!-- served by web7 -->\n" + PAGE),
+    "long.pt": (HTML, PAGE.replace(b"<body>", b"<body><script>" + b"var a;" * 50_000 + b"</script>")),
+    "xhtml.h5": ("application/xhtml+xml", b'<?xml version="1.0"?>\n' + PAGE),
+    "unlabeled.zip": (BINARY, PAGE),
+    "api.pth": ("application/json", b'{"error": "Link expired"}'),
+    "bucket.npz": ("application/xml", b'<?xml version="1.0"?>\n<Error><Message>Link expired</Message></Error>'),
+}
+
+
+@pytest.mark.parametrize("name", ERROR_PAGES)
+async def test_error_page_needs_a_new_link_and_is_quoted(node: Node, name: str) -> None:
+    media_type, body = ERROR_PAGES[name]
+    async with scripted(lambda _: Response(200, {"Content-Type": media_type}, body)) as server:
+        task = await ended(node, await add(node, f"{server.url}/{name}"))
+    assert (task["status"], task["needs_link"]) == ("failed", True)
+    assert "Link expired" in task["error_message"]
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        Response(200, {"Content-Type": HTML}, PAGE),
+        Response(body=PAGE, head=b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n"),
+        Response(200, {"Content-Type": HTML, "Content-Encoding": "gzip"}, gzip.compress(PAGE)),
+    ],
+    ids=["plain", "unknown length", "compressed"],
+)
+async def test_redirect_to_a_login_page_needs_a_new_link(node: Node, page: Response) -> None:
+    async with scripted(lambda request: page if request.path == "/login.html" else redirect("/login.html")) as server:
+        task = await ended(node, await add(node, f"{server.url}/model.pth"))
+    assert (task["status"], task["needs_link"]) == ("failed", True)
+
+
+GOOD_FILES = {
+    "notice.pdf": ("application/pdf", b"<b>Notice</b>: Undefined index<br />\n%PDF-1.4\n" + SMALL + b"%%EOF\n"),
+    "ascii.pdf": ("application/pdf", b"<html>\n%PDF-1.4\n1 0 obj\n<< /Type /Catalog >>\nendobj\n%%EOF\n"),
+    "notice.zip": ("application/zip", b"<br />\n<b>Warning</b>: headers sent\nPK\3\4" + SMALL),
+    "mislabeled.zip": (HTML, b"PK\3\4" + SMALL),
+    "mislabeled.pth": (HTML, SMALL),
+    "mislabeled.csv": (HTML, b"name,size\n" + b"a,1\n" * 500),
+    "mislabeled.txt": (HTML, b"One sentence."),
+    "chance.bin": (BINARY, b"<a " + SMALL),
+    "pointer.bin": ("text/plain", b"version 1\nsize 12\n"),
+    "empty.zip": (BINARY, b""),
+    "README.md": ("text/plain", b'<p align="center">Hello</p>\n\n# Title\n'),
+    "App.vue": ("text/plain", b"<script setup>\n</script>\n"),
+    "drawing.svg": ("image/svg+xml", b'<?xml version="1.0"?>\n<svg><title>A</title></svg>'),
+    "reply.json": ("application/json", b'{"message": "Hello"}'),
+    "export.xls": ("application/vnd.ms-excel", b"<html><body><table><tr><td>1</td></tr></table></body></html>"),
+    **dict.fromkeys(("page.html", "page.HTM", "index.php", "view.aspx", "about", "2301.12345"), (HTML, PAGE)),
+}
+
+
+@pytest.mark.parametrize("name", GOOD_FILES)
+async def test_good_file_is_kept(node: Node, name: str) -> None:
+    media_type, body = GOOD_FILES[name]
+    async with scripted(lambda request: file(request, body, {"Content-Type": media_type})) as server:
+        await assert_downloads(node, f"{server.url}/{name}", body)
+
+
+@pytest.mark.parametrize("parameter", ['filename="scan-report.html"', "filename*=UTF-8''scan%2Dreport.html"])
+async def test_attached_web_page_is_kept_under_the_name_from_the_server(node: Node, parameter: str) -> None:
+    headers = {"Content-Type": HTML, "Content-Disposition": f"attachment; {parameter}"}
+    async with scripted(lambda request: file(request, PAGE, headers)) as server:
+        task = await assert_downloads(node, f"{server.url}/app.apk", PAGE)
+    assert task["files"][0]["path"].endswith("/scan-report.html")
