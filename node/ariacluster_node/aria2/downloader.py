@@ -57,7 +57,7 @@ _BATCH_SIZE = 64
 """Jobs per request. aria2 reads a request at once, and a large job has about 24 kB."""
 
 
-_NO_ANSWER = frozenset({1, 2, 3, 4, 6, 22, 24, 29})
+_NO_ANSWER = frozenset({1, 2, 3, 4, 6, 21, 22, 24, 29})
 """aria2's error codes when its addresses have failed. The gateway knows why."""
 
 _CANNOT_WRITE = frozenset({15, 16, 17, 18})

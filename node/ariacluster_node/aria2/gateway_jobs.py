@@ -14,14 +14,15 @@ from urllib.parse import quote
 
 from ariacluster.domain import metalink, torrent
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_names import staging_name
-from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.domain.url_parser import decoded, split
+from ariacluster.domain.file_names import staging_name, to_file_name
+from ariacluster.domain.task import MAX_DOCUMENT, name_of_url
+from ariacluster.domain.url_parser import decoded, fields, split
 from ariacluster_node.aria2.download_options import SPLIT, Aria2Job, options_of, unusable_name
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.aria2.rpc import Call
 from ariacluster_node.gateway.download import GatewayDownload, Reply, reply_with
 from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.state.retry import BAD_TORRENT
 
@@ -60,17 +61,26 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
         download.record.load()
         prepared = GatewayJob([], options, _metalink_for_aria2(job, download))
     elif job.is_magnet:
-        uris = [_TRACKER_FIELD.sub(lambda tr: quote(download.add_link(decoded(tr[0])), ""), url) for url in job.urls]
-        prepared = GatewayJob(uris, options)
+        prepared = GatewayJob([_magnet_for_aria2(url, download) for url in job.urls], options)
     else:
         download.record.load()
         spec = FileSpec(staging_name(job.out or ""), job.size, has_checksum=job.checksum is not None)
         prepared = GatewayJob(download.add_file(job.urls, spec), options)
-        if download.ftp_links and (name := job.out or unusable_name(job)):
+        # The version record needs to know the name that aria2 uses.
+        usual = "" if download.files[0].mirrors else to_file_name(name_of_url(job.urls[0]))
+        if download.ftp_links and (name := job.out or unusable_name(job) or usual):
             options["out"] = staging_name(name)  # otherwise the gateway's response has the name
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
     return prepared
+
+
+def _magnet_for_aria2(link: str, download: GatewayDownload) -> str:
+    link = _TRACKER_FIELD.sub(lambda tr: quote(download.add_link(decoded(tr[0])), ""), link)
+    if peers := fields(split(link).query, "x.pe"):
+        tracker = download.add_handler("", PeerTracker(download.session.network, peers).announce)
+        return link.replace("?", f"?tr={quote(tracker, '')}&", 1)
+    return link
 
 
 def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:

@@ -9,12 +9,13 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, RemoteFile
+from ariacluster_node.gateway.network import Route
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.session import Response, Session
 from ariacluster_node.gateway.steering import STEP_BYTES, Steering
 from ariacluster_node.gateway.version_record import VersionRecord
@@ -46,6 +47,9 @@ class Reply(NamedTuple):
     close: Callable[[], None] = lambda: None
 
 
+Address = tuple[str, int]
+"""Host and port."""
+
 Handler = Callable[[str, ByteRange], Awaitable[Reply]]
 """Answers a request for an address. Gets the real link with what aria2 has appended. Raises `GatewayError`."""
 
@@ -61,20 +65,28 @@ class GatewayDownload:
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
-        self.ftp_data_ports: set[str] = set()
-        """`host:port` that permitted FTP servers on this machine have named for their data connections."""
+        self.ftp_servers: dict[Address, bool] = {}
+        """Whether each has begun a transfer."""
+        self.ftp_data_routes: dict[Address, Route] = {}
+        """The ports that FTP servers have named for their data connections."""
+        self.ftp_errors: dict[Address, GatewayError] = {}
         self.other_error: GatewayError | None = None
-        """The last error of a tunnel, web seed or tracker."""
+        """The last error of a web seed or tracker."""
         self._on_change = on_change
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
+        self._ftp_files: dict[tuple[Address, tuple[bytes, ...]], list[tuple[RemoteFile, Mirror]]] = {}
 
     # -- addresses. These methods may run in a thread before aria2 has the download. -------------------------------------
 
     def add_file(self, links: Sequence[str], spec: FileSpec) -> list[str]:
         """Return the address for each link of a file. Links that aria2 downloads itself stay as they are."""
-        file = RemoteFile(self.session, self.record, list(filter(self.session.speaks_http, dict.fromkeys(links))), spec)
+        file = RemoteFile(self.session, self.record, list(dict.fromkeys(links)), spec)
         self.files.append(file)
+        for mirror in file.ftp_mirrors:
+            url = split(mirror.link)
+            path = tuple(unquote_to_bytes(part) for part in url.path.split("/") if part)
+            self._ftp_files.setdefault(((url.host, url.port), path), []).append((file, mirror))
         for mirror in file.mirrors:
             mirror.gateway_address = self.add_handler(mirror.link, partial(self._send_file, file, mirror))
         addresses = {mirror.link: mirror.gateway_address for mirror in file.mirrors}
@@ -99,8 +111,11 @@ class GatewayDownload:
         return f"http://{host}{DOMAIN}/{self.token}/{len(self._links) - 1}{'/' if link.endswith('/') else ''}"
 
     def _leave(self, link: str) -> str:
-        if split(link).scheme in ("ftp", "sftp"):
+        url = split(link)
+        if url.scheme in ("ftp", "sftp"):
             self.ftp_links.append(link)
+        if url.scheme == "ftp":
+            self.ftp_servers[url.host, url.port] = False
         return link
 
     def reveal(self, text: str) -> str:
@@ -140,6 +155,15 @@ class GatewayDownload:
         return _reply(
             response, blocks(), {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(file.name, '')}"}
         )
+
+    async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], read_version: ReadVersion) -> None:
+        """Raise `GatewayError` unless the file that aria2 is about to get fits the bytes that it has."""
+        for file, mirror in self._ftp_files.get((server, path), ()):
+            try:
+                await file.check_ftp(mirror, read_version)
+            finally:
+                if file.change:
+                    self._on_change()
 
     async def _forward(self, link: str, wanted: ByteRange) -> Reply:
         try:
@@ -184,7 +208,7 @@ class GatewayDownload:
         """The reason why aria2 has run out of addresses. Of several mirrors, the one that may work again decides."""
         failed = [file for file in self.files if file.mirrors and all(mirror.error for mirror in file.mirrors)]
         errors = [mirror.error for file in failed[:1] or self.files for mirror in file.mirrors if mirror.error]
-        return _most_hopeful([*errors, *filter(None, [self.other_error])])
+        return _most_hopeful([*errors, *self.ftp_errors.values(), *filter(None, [self.other_error])])
 
 
 def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:

@@ -1,15 +1,20 @@
-"""Connect aria2 to an FTP or SFTP server. The tunnel checks the address and uses the proxy; aria2 does the rest."""
+"""Connect aria2 to an FTP or SFTP server. It speaks these protocols itself; the tunnel checks the address and uses the proxy.
+
+On an FTP control connection, the tunnel also checks the file's version before each transfer, and notes why the server refuses.
+"""
 
 import asyncio
 import contextlib
-import re
 import socket
 import struct
-from collections.abc import Callable
 
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import Url, split
 from ariacluster_node.gateway.download import GatewayDownload
-from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.errors import GatewayError, translate
+from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
+from ariacluster_node.gateway.network import Route
+from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.gateway.versions import Version
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
 
@@ -18,52 +23,122 @@ GREETING_DELAY_S = 0.1
 
 _BLOCK_BYTES = 256 * 1024
 
-_PASSIVE_REPLY = re.compile(
-    rb"^22[79] [^(\n]{0,100}\((?:\|{3}(\d{1,5})\||(?:\d{1,3},){4}(\d{1,3}),(\d{1,3}))\)", re.MULTILINE
-)
-"""The reply to EPSV (RFC 2428) or PASV (RFC 959)."""
-
-_MAX_REPLY_BYTES = 256
-
 
 async def run_tunnel(
     download: GatewayDownload, server: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Copy bytes between aria2 and `server` (`host:port`) until one of them closes. Raises `GatewayError` before that."""
     session, target = download.session, split(f"ftp://{server}")
+    address = target.host, target.port
+    data_route = download.ftp_data_routes.get(address)
     try:
-        permitted = (*session.local_servers, *download.ftp_data_ports)
-        route = await session.network.route(target, session.options, permitted)
+        route = data_route or await session.network.route(target, session.options, session.local_servers)
         server_reader, server_writer = await session.network.open_stream(route, target, session.connect_timeout)
     except GatewayError as error:
-        download.other_error = error
+        download.ftp_errors[address] = error
         raise
-    download.other_error, latest = None, b""
-
-    def permit_data_port(block: bytes) -> None:
-        nonlocal latest
-        latest = (latest + block)[-_MAX_REPLY_BYTES:]
-        for port, high, low in _PASSIVE_REPLY.findall(latest):
-            download.ftp_data_ports.add(f"{target.host}:{int(port) if port else 256 * int(high) + int(low)}")
-
-    is_permitted = f"{target.host}:{target.port}" in session.local_servers
-    requests = asyncio.create_task(_copy(reader, server_writer))
     try:
         writer.write(CONNECTED)
-        await asyncio.sleep(GREETING_DELAY_S)
-        await _copy(server_reader, writer, permit_data_port if is_permitted else None)
+        await asyncio.sleep(0 if data_route else GREETING_DELAY_S)
+        if address in download.ftp_servers:
+            await _ControlConnection(download, target, route, server_reader, server_writer).relay(reader, writer)
+        else:
+            download.ftp_errors.pop(address, None)
+            async with asyncio.TaskGroup() as group:
+                requests = group.create_task(_copy(reader, server_writer))
+                await _copy(server_reader, writer)
+                requests.cancel()
     finally:
-        requests.cancel()
         server_writer.transport.abort()
 
 
-async def _copy(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, watch: Callable[[bytes], None] | None = None
-) -> None:
+class _ControlConnection:
+    """Passes on one command of aria2 at a time, and sends commands of its own in between."""
+
+    def __init__(
+        self,
+        download: GatewayDownload,
+        target: Url,
+        route: Route,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
+        self._download, self._route = download, route
+        self._reader, self._writer = reader, writer
+        self._address, self._host = (target.host, target.port), name_of_server(f"ftp://{target.host}:{target.port}")
+        self._folders: list[bytes] = []
+        self._name, self._size = b"", 0
+
+    async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve aria2 until it hangs up, or the server refuses or fails. aria2 uses a connection for one transfer."""
+        errors, has_served = self._download.ftp_errors, self._download.ftp_servers
+        try:
+            while (reply := await self._receive()).code < 200:  # "ready in some minutes"
+                pass
+            verb = argument = b""
+            while (error := error_of(reply, verb, argument, self._host, has_served=has_served[self._address])) is None:
+                writer.write(reply.data)
+                if verb == b"RETR":
+                    has_served[self._address] = True
+                    await _copy(self._reader, writer)
+                    return
+                if not (command := await reader.readline()):
+                    return
+                verb, _, argument = command.rstrip(b"\r\n").partition(b" ")
+                reply = await self._answer(verb, argument, command)
+            errors[self._address] = error
+            writer.write(reply.data)
+            await reader.read()  # aria2 hangs up. If the tunnel did, aria2 would try again at once.
+        except GatewayError as error:
+            errors[self._address] = error
+
+    async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
+        if verb == b"PASV":
+            return await self._enter_passive_mode()
+        if verb == b"REST":  # aria2 always sends it, and nothing may come between it and RETR
+            await self._check_version()
+        reply = await self._send(command)
+        if verb == b"CWD":
+            self._folders.append(argument)
+        elif verb == b"SIZE" and reply.code != 421:
+            self._name, self._size = argument, reply.size
+            await self._check_version()  # with another size, aria2 would give up before REST
+        return reply
+
+    async def _check_version(self) -> None:
+        async def read_version() -> Version:
+            date = (await self._send(b"MDTM %b\r\n" % self._name)).http_date
+            return Version(size=self._size, last_modified=date, date=self._download.session.clock.now())
+
+        # aria2 changes to the home folder first.
+        await self._download.check_ftp_file(self._address, (*self._folders[1:], self._name), read_version)
+
+    async def _enter_passive_mode(self) -> FtpReply:
+        """Behind a proxy, aria2 knows only PASV, which doesn't work with IPv6. It ignores the address in the reply."""
+        refusal = await self._send(b"PASV\r\n")
+        if not (port := refusal.port or (refusal.code != 421 and (await self._send(b"EPSV\r\n")).port)):
+            return refusal
+        # The name may have several addresses, and only this one expects the data connection.
+        peer = (self._writer.get_extra_info("peername") or [""])[0]
+        addresses = [peer] if peer in self._route.addresses else self._route.addresses
+        self._download.ftp_data_routes[self._address[0], port] = self._route._replace(addresses=addresses)
+        return FtpReply(227, b"227 Entering Passive Mode (127,0,0,1,%d,%d)\r\n" % divmod(port, 256))
+
+    async def _send(self, command: bytes) -> FtpReply:
+        self._writer.write(command)
+        return await self._receive()
+
+    async def _receive(self) -> FtpReply:
+        try:
+            async with asyncio.timeout(self._download.session.timeout):
+                return await read_reply(self._reader)
+        except (OSError, EOFError, ValueError) as error:
+            raise translate(error, self._host) from None
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
         while block := await reader.read(_BLOCK_BYTES):
-            if watch:
-                watch(block)
             writer.write(block)
             await writer.drain()
     except OSError:

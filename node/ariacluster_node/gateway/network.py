@@ -104,8 +104,8 @@ class Network:
         check_certificate: bool = True,
     ) -> None:
         self.proxies = proxies or ProxySettings()
+        self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
         self._lookup = lookup
-        self._allow_local = allow_local
         self._check_certificate = check_certificate
         self._tls = _create_tls_context(ca_file, check_certificate) if ca_file else None
         self._loading_certificates = asyncio.Lock()
@@ -131,9 +131,9 @@ class Network:
 
     async def route(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Route:
         """Return the way to a server. Raises `GatewayError` if it has no address that the task may use."""
-        usual = Reach.ANY if self._allow_local else Reach.OTHER_MACHINES
+        usual = self.usual_reach
         if (proxy := self.proxy_for(target, options, local_servers)) is None:
-            is_permitted = not self._allow_local and f"{target.host}:{target.port}" in local_servers
+            is_permitted = usual is not Reach.ANY and f"{target.host}:{target.port}" in local_servers
             reach = Reach.THIS_MACHINE if is_permitted else usual
             return Route(None, reach, await self.addresses(target.host, reach))
         # Other names are for the proxy to look up.
@@ -203,9 +203,10 @@ class Network:
                 tunneler = Tunneler(**await self._tunnel_arguments(route))
                 stream = await tunneler.connect(target.host.strip("[]"), target.port, timeout=timeout)
                 return stream.reader, stream.writer
-            # IPv4 first: behind a proxy, aria2 uses an FTP command that doesn't work with IPv6.
-            ordered = sorted(route.addresses, key=lambda address: ":" in address)
-            infos = [(_family(one), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (one, target.port)) for one in ordered]
+            infos = [
+                (_family(one), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (one, target.port))
+                for one in route.addresses
+            ]
             async with asyncio.timeout(timeout):
                 connected = await aiohappyeyeballs.start_connection(infos, happy_eyeballs_delay=NEXT_ADDRESS_AFTER_S)
             return await asyncio.open_connection(sock=connected)

@@ -2,18 +2,27 @@
 
 import asyncio
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
-from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, name_from_header, portable, staging_name
+from ariacluster.domain.file_names import (
+    DEFAULT_NAME,
+    name_after_redirect,
+    name_from_header,
+    portable,
+    staging_name,
+    to_file_name,
+)
 from ariacluster.domain.file_types import is_compressed
-from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
+from ariacluster.domain.url_parser import split
 from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
@@ -43,6 +52,9 @@ METALINK_NAME = "linked document.meta4"
 
 _CONDITION_REFUSED = (400, 412)
 """Statuses of servers that don't understand If-Range."""
+
+ReadVersion = Callable[[], Awaitable[Version]]
+"""Asks a server which version it has now. Raises `GatewayError`."""
 
 
 class ByteRange(NamedTuple):
@@ -103,7 +115,10 @@ class RemoteFile:
     """
 
     def __init__(self, session: Session, record: VersionRecord, links: Sequence[str], spec: FileSpec) -> None:
-        self.mirrors = [Mirror(link) for link in links]
+        self.mirrors = [Mirror(link) for link in links if session.speaks_http(link)]
+        self.ftp_mirrors = [
+            Mirror(link) for link in links if split(link).scheme == "ftp" and not session.speaks_http(link)
+        ]
         self.name = spec.name
         self.final_name = self.page = self.validator = ""
         self.change: GatewayError | None = None
@@ -126,11 +141,27 @@ class RemoteFile:
             response = await self._open_any_address(mirror, wanted)
         except GatewayError as error:
             mirror.error, mirror.not_before = error, now() + error.retry_after / 1000
-            if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in (self._versions or ()):
-                self.change = self.change if for_reader else error
+            if not for_reader:
+                self._note_change(mirror, error)
             raise
         mirror.error, self._has_sent = None, True
         return response
+
+    async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
+        """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""
+        seen = await read_version()
+        if self._versions is None:
+            self._look_up_versions(to_file_name(name_of_url(mirror.link)))
+        try:
+            await self._remember(mirror, await self._confirm(mirror, seen, read_version))
+        except GatewayError as error:
+            self._note_change(mirror, error)
+            raise
+        self._has_sent = True
+
+    def _note_change(self, mirror: Mirror, error: GatewayError) -> None:
+        if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in (self._versions or ()):
+            self.change = error
 
     # -- redirects ---------------------------------------------------------------------------------------------------
 
@@ -198,9 +229,7 @@ class RemoteFile:
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
         if self._versions:
             self._check_replacement(mirror, response, seen)
-            seen = await self._confirm(mirror, response, seen)
-        elif self.name in self._record.partial_files and not self._spec.has_checksum:
-            raise self._changed(mirror)  # nobody knows which version these bytes have
+        seen = await self._confirm(mirror, seen, partial(self._ask_again, mirror, response))
         if mirror.key not in self._versions and not self._spec.has_checksum:
             await self._admit(mirror, response, seen)
         if not response.extent.start:
@@ -211,6 +240,10 @@ class RemoteFile:
         mirror.allows_more_requests |= bool(seen.validator or self._spec.has_checksum) and (
             response.url != mirror.link or not has_token(mirror.link)
         )
+        await self._remember(mirror, seen)
+
+    async def _remember(self, mirror: Mirror, seen: Version) -> None:
+        assert self._versions is not None
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
@@ -227,9 +260,12 @@ class RemoteFile:
             # The node recognizes it by this name. The requested one is for the file that it lists.
             self.name, self._versions = METALINK_NAME, {}
             return
-        # A resumed download keeps its name, even if the new link ends in another one.
         if disposition or response.url != mirror.link or staging_name(name) != name:
             self.final_name = name
+        self._look_up_versions(name)
+
+    def _look_up_versions(self, name: str) -> None:
+        # A resumed download keeps its name, even if the new link ends in another one.
         self.name = self.name or staging_name(name)
         is_resumed = self._spec.key or self.name in self._record.partial_files
         self._versions = dict(self._record.versions.get(self._spec.key or self.name, {})) if is_resumed else {}
@@ -280,16 +316,20 @@ class RemoteFile:
 
     # -- one version -------------------------------------------------------------------------------------------------
 
-    async def _confirm(self, mirror: Mirror, response: Response, seen: Version) -> Version:
+    async def _confirm(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
         """Return the version to remember for the mirror. Raises `GatewayError` if the response has another one."""
         assert self._versions is not None
+        if not self._versions:
+            if self.name in self._record.partial_files and not self._spec.has_checksum:
+                raise self._changed(mirror)  # nobody knows which version these bytes have
+            return seen
         remembered = self._versions.get(mirror.key)
         known = remembered or next((one for one in self._versions.values() if share_validator(one, seen)), None)
         is_unrelated = known is None
         if known is None or self._spec.has_checksum:
             first = known or min(self._versions.values(), key=lambda one: one.date)
             # With a new link, the user claims that the file is the same, whatever its date.
-            is_relinked = self._versions.keys().isdisjoint(one.key for one in self.mirrors)
+            is_relinked = self._versions.keys().isdisjoint(one.key for one in self.mirrors + self.ftp_mirrors)
             date = 0 if is_relinked or self._spec.has_checksum else first.date
             known = Version(size=first.size, head=first.head, date=date)
         verdict = compare(known, seen)
@@ -298,15 +338,10 @@ class RemoteFile:
         kept = remembered or replace(seen, size=seen.size or known.size, head=seen.head or known.head)
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
-            again = await self._ask_again(mirror, response)
-            if is_clock(known, seen, again):
+            if is_clock(known, seen, await ask_again()):
                 return replace(kept, last_modified="", date=0)
         elif verdict is Verdict.CHECK_HEAD:
-            if (
-                seen.head
-                or not known.head
-                or compare(known, await self._ask_again(mirror, response)) is not Verdict.CHANGED
-            ):
+            if seen.head or not known.head or compare(known, await ask_again()) is not Verdict.CHANGED:
                 return without_differences(kept, seen)
         elif verdict is Verdict.SAME:
             return kept

@@ -66,6 +66,9 @@ TLS version with the node, or sends a web page instead of the file."""
 COPY_FAILED = 103
 """Not a code of aria2: no node could send the files that the task copies."""
 
+FTP_REFUSED, NEEDS_FTPS = 21, 109
+"""aria2's code for most refusals of an FTP server, and the gateway's if it demands TLS."""
+
 RANGE_MISMATCH, FILE_CHANGED = 104, 108
 """Codes of the gateway: the server has sent two versions of the file in one attempt, or another one than in the last."""
 
@@ -114,7 +117,7 @@ CAUSES: dict[int, Cause] = {
     18: Cause(N, True, "failure.folder"),
     UNKNOWN_HOST: Cause(U, True, "failure.server_name"),
     BAD_METALINK: Cause(C, False, "failure.metalink"),
-    21: Cause(O, True, "failure.ftp"),
+    FTP_REFUSED: Cause(O, True, "failure.ftp"),
     BAD_RESPONSE: Cause(O, True, "failure.response"),
     REDIRECT_LOOP: Cause(L, False, "failure.redirects"),
     LOGIN_FAILED: Cause(L, False, "failure.login"),
@@ -132,6 +135,7 @@ CAUSES: dict[int, Cause] = {
     LOCAL_SERVER: Cause(L, False, "failure.local_server"),
     UNTRUSTED_CERTIFICATE: Cause(O, False, "failure.certificate"),
     TLS_MISMATCH: Cause(O, True, "failure.tls"),
+    NEEDS_FTPS: Cause(L, False, "failure.ftps"),
     WEB_PAGE: Cause(L, False, "failure.refused_link"),
     NO_CONNECTION: Cause(U, True, "failure.unreachable"),
 }

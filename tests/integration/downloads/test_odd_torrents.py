@@ -1,4 +1,4 @@
-"""Torrents with odd paths, on a node with a real aria2c."""
+"""Torrents with odd paths, and magnet links with peers, on a node with a real aria2c."""
 
 import asyncio
 import base64
@@ -49,7 +49,7 @@ def read_files(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-async def test_paths_are_cleaned_and_stay_apart(tmp_path: Path) -> None:
+async def test_paths_are_cleaned_and_stay_apart_for_every_source(tmp_path: Path) -> None:
     await asyncio.to_thread(write_files, tmp_path / "seed" / NAME, [plain for _, plain, _ in FILES])
     async with nodes.cluster(tmp_path / "nodes", 1) as cluster, tracker() as tracked_by, serving() as origin:
         [node] = cluster.nodes
@@ -66,6 +66,11 @@ async def test_paths_are_cleaned_and_stay_apart(tmp_path: Path) -> None:
         async with seeder(odd, tmp_path / "seed" / NAME, tracked_by, tmp_path / "seeder"):
             assert await download("link", url=tracked_by.publish(odd)) == cleaned
             assert await download("magnet", url=odd.magnet) == cleaned
+            # Neither a tracker nor a peer may hide the other.
+            magnet = odd.magnet.partition("&")[0]
+            assert await download("dead peer", url=f"{odd.magnet}&x.pe=127.0.0.1:1") == cleaned
+            peers = f"x.pe=nonsense&x.pe=[::1]:1&x.pe=localhost%3A{tracked_by.announces[0].port}"
+            assert await download("peer", url=f"{magnet}&{peers}") == cleaned
 
         for index, path in enumerate(["a\x01", "a\x02"]):
             origin.put(f"/b/{path}", bytes([index]))

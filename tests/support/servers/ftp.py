@@ -1,6 +1,7 @@
-"""A real FTP server as the origin of downloads: pyftpdlib, read-only, on loopback."""
+"""A real FTP server as the origin of downloads: pyftpdlib, read-only, on loopback. And a scripted one for faults."""
 
 import asyncio
+import contextlib
 import importlib.util
 import re
 import sys
@@ -36,12 +37,12 @@ class Handler(FTPHandler):
             return answer(resp, *args, **kwargs)
         self.ioloop.call_later(0.3, lambda: None if self._closed else answer(resp, *args, **kwargs))
 
-port, folder = sys.argv[1:]
+host, port, folder = sys.argv[1:]
 Handler.authorizer.add_anonymous(folder)
 Handler.authorizer.add_user("ada", "right", folder)
 Handler.auth_failed_timeout = 0
 config_logging()
-FTPServer(("127.0.0.1", int(port)), Handler).serve_forever()
+FTPServer((host, int(port)), Handler).serve_forever()
 """
 
 
@@ -65,13 +66,93 @@ class Ftp:
 
 
 @asynccontextmanager
-async def origin(served: Path, work: Path) -> AsyncIterator[Ftp]:
+async def origin(served: Path, work: Path, *, host: str = "127.0.0.1") -> AsyncIterator[Ftp]:
     """Serve the folder `served` with pyftpdlib, logging to `work`. Skips the test if it is not installed."""
     if importlib.util.find_spec("pyftpdlib") is None:
         pytest.skip("no pyftpdlib: pip install pyftpdlib")
     port = ports.free_port()
     # Use a subprocess without warnings: pyftpdlib imports the deprecated asyncore, and warnings fail tests.
-    args = [sys.executable, "-W", "ignore", "-c", _SERVER, str(port), str(served)]
+    args = [sys.executable, "-W", "ignore", "-c", _SERVER, host, str(port), str(served)]
     async with processes.running(args, work, name="ftp") as process:
         await process.wait_for_text(">>> starting FTP server")
         yield Ftp(served, port, process)
+
+
+class Scripted:
+    """Serves `body` at every path. Made by `scripted`.
+
+    `replies`: replace the usual ones, by command; the greeting has none. `replacement`: the next transfer breaks off at half,
+    and then this is the body. `offsets`: where each transfer began. `max_clients`: further logins are refused.
+    """
+
+    def __init__(self, body: bytes) -> None:
+        self.url = ""
+        self.body, self.year = body, 2020
+        self.replies: dict[str, str] = {}
+        self.replacement: bytes | None = None
+        self.offsets: list[int] = []
+        self.max_clients = 100
+        self.handlers: set[asyncio.Task[None]] = set()
+        self._clients: set[asyncio.StreamWriter] = set()
+
+    def replace(self, body: bytes) -> None:
+        self.body, self.year = body, self.year + 1
+
+    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.handlers.add(asyncio.create_task(self._serve(reader, writer)))
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
+        passive = await asyncio.start_server(lambda _, data: accepted.put_nowait(data), "127.0.0.1", 0)
+        high, low = divmod(passive.sockets[0].getsockname()[1], 256)
+        verb, offset = "", 0
+        with contextlib.closing(passive), contextlib.closing(writer), contextlib.suppress(OSError):
+            try:
+                while True:
+                    if verb == "PASS" and len(self._clients) < self.max_clients:
+                        self._clients.add(writer)
+                    usual = {
+                        "": "220-Welcome\r\n230 files\r\n220 Ready", "USER": "331 Password", "TYPE": "200 OK", "PWD": '257 "/"',
+                        "PASS": "230 OK" if writer in self._clients else "530 No", "CWD": "250 OK", "REST": "350 OK",
+                        "SIZE": f"213 {len(self.body)}", "MDTM": f"213 {self.year}0101000000", "RETR": "150 OK",
+                        "PASV": f"227 Passive (10,0,0,1,{high},{low})",
+                    }  # fmt: skip
+                    reply = (usual | self.replies).get(verb, "500 Unknown")
+                    writer.write(f"{reply}\r\n".encode())
+                    if reply.startswith("150"):
+                        await self._send(await accepted.get(), offset)
+                    if not (line := await reader.readline()):
+                        return
+                    verb, _, argument = line.decode().strip().partition(" ")
+                    offset = int(argument) if verb == "REST" else offset
+            finally:
+                self._clients.discard(writer)
+                while not accepted.empty():
+                    accepted.get_nowait().close()
+
+    async def _send(self, data: asyncio.StreamWriter, offset: int) -> None:
+        self.offsets.append(offset)
+        body, replacement, self.replacement = self.body, self.replacement, None
+        data.write(body[offset : len(body) // 2 if replacement else None])
+        data.close()
+        if replacement:
+            self.replace(replacement)
+        try:
+            await data.wait_closed()
+        finally:
+            if data.transport.get_write_buffer_size():
+                data.transport.abort()
+
+
+@asynccontextmanager
+async def scripted(body: bytes) -> AsyncIterator[Scripted]:
+    """Run an FTP server on this event loop."""
+    served = Scripted(body)
+    with contextlib.closing(await asyncio.start_server(served.accept, "127.0.0.1", 0)) as server:
+        served.url = f"ftp://127.0.0.1:{server.sockets[0].getsockname()[1]}/pub/a%20b/{id(served)}%C3%A9.bin"
+        try:
+            yield served
+        finally:
+            for handler in served.handlers:
+                handler.cancel()
+            await asyncio.gather(*served.handlers, return_exceptions=True)

@@ -1,0 +1,98 @@
+"""Read the replies of FTP servers (RFC 959, section 4.2), and say what a refusal means."""
+
+import asyncio
+import contextlib
+import re
+from datetime import UTC, datetime
+from email.utils import format_datetime
+from typing import NamedTuple
+
+from ariacluster.messages import message
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.state import retry
+
+MAX_REPLY_BYTES = 64 * 1024
+"""aria2's own limit."""
+
+MAX_TEXT_CHARS = 200
+
+_PORT = re.compile(rb"\|{3}([0-9]{1,5})\||(?:[0-9]{1,3}, ?){4}([0-9]{1,3}), ?([0-9]{1,3})")
+
+# Servers don't agree on the codes for these two refusals. Many use that of a wrong password.
+_BUSY = re.compile(r"too many|\bmax(?:imum)?\b|\blimit|again later|\bbusy\b", re.IGNORECASE)
+_TLS = re.compile(r"\b(?:TLS|SSL|FTPE?S|AUTH|encrypt\w*|secure|clear ?text)\b", re.IGNORECASE)
+_DEMAND = re.compile(r"\b(?:require[ds]|must)\b", re.IGNORECASE)
+
+
+class FtpReply(NamedTuple):
+    """A reply with all its lines."""
+
+    code: int
+    data: bytes
+
+    @property
+    def port(self) -> int:
+        """The port in a reply to PASV or EPSV (RFC 2428), or 0."""
+        found = _PORT.search(self.data) if self.code in (227, 229) else None
+        port = int(found[1] or 256 * int(found[2]) + int(found[3])) if found else 0
+        return port if port <= 65_535 else 0
+
+    @property
+    def size(self) -> int:
+        """The bytes in a reply to SIZE (RFC 3659, section 4), or 0."""
+        found = re.match(rb"213 +([0-9]{1,19})\s", self.data)
+        return int(found[1]) if found else 0
+
+    @property
+    def http_date(self) -> str:
+        """The time in a reply to MDTM (RFC 3659, section 3), or empty."""
+        with contextlib.suppress(ValueError):
+            if found := re.match(rb"213 +([0-9]{14})", self.data):
+                time = datetime.strptime(found[1].decode(), "%Y%m%d%H%M%S").replace(tzinfo=UTC)
+                return format_datetime(time, usegmt=True)
+        return ""
+
+
+async def read_reply(reader: asyncio.StreamReader) -> FtpReply:
+    """Read the next reply. Raises `OSError`, `EOFError`, or `ValueError` if it is malformed."""
+    data = bytearray()
+    while len(data) <= MAX_REPLY_BYTES:
+        line = await reader.readline()
+        if not line.endswith(b"\n"):
+            raise EOFError
+        data += line
+        code = int(data[:3])
+        if line[:3] == data[:3] and line[3:4] != b"-":
+            return FtpReply(code, bytes(data))
+    raise ValueError
+
+
+def error_of(
+    reply: FtpReply, verb: bytes, argument: bytes, host: str, *, has_served: bool = False
+) -> GatewayError | None:
+    """Return the error in the reply to a command; None if aria2 can go on. The greeting has no `verb`.
+
+    `has_served`: the login has worked before, so the server refuses only a further connection.
+    """
+    if reply.code != 332 and (reply.code < 400 or (verb in (b"SIZE", b"MDTM", b"REST") and reply.code != 421)):
+        return None
+    lines = re.sub(rb"(?m)^[0-9]{3}[ -]", b"", reply.data)
+    # The server may repeat the argument: a password, or a file name with one of the words below.
+    words = re.sub(rb"(?<!\w)%b(?!\w)" % re.escape(argument), b"***", lines) if argument else lines
+    meaning = words.decode(errors="replace")
+    is_login = verb in (b"", b"USER", b"PASS")
+    if is_login and (has_served or _BUSY.search(meaning)):
+        code, reason = retry.OVERLOADED, "failure.ftp_busy"
+    elif reply.code in (522, 534) or (_TLS.search(meaning) and (is_login or _DEMAND.search(meaning))):
+        code, reason = retry.NEEDS_FTPS, "failure.ftps"
+    elif reply.code == 421 or (is_login and reply.code // 100 == 4):
+        code, reason = retry.OVERLOADED, "failure.ftp_busy"
+    elif verb and reply.code in (332, 530, 532):
+        code, reason = retry.LOGIN_FAILED, "failure.ftp_login"
+    elif verb in (b"CWD", b"RETR") and reply.code == 550:
+        code, reason = retry.NOT_FOUND, "failure.ftp_file"
+    else:
+        code, reason = retry.FTP_REFUSED, "failure.ftp_passive" if verb == b"PASV" else "failure.ftp"
+    text = " ".join((words if verb == b"PASS" else lines).decode(errors="replace").split())
+    text = "".join(filter(str.isprintable, text[:MAX_TEXT_CHARS]))
+    return GatewayError(code, message("failure.ftp_reply", host=host, reply=f"{reply.code} {text}", error=reason))

@@ -1,0 +1,49 @@
+"""A tracker for the peers that a magnet link names in `x.pe` (BEP 9), which aria2 ignores."""
+
+import asyncio
+from collections.abc import Sequence
+
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.allowed_networks import ip_of
+from ariacluster_node.gateway.download import Reply, reply_with
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.remote_file import ByteRange
+
+MAX_PEERS = 50
+"""As many as aria2 asks a tracker for."""
+
+MAX_INTERVAL_S = 120
+"""aria2's own interval while no tracker answers."""
+
+
+class PeerTracker:
+    """The first tracker of its link. `peers`: each as `host:port`.
+
+    aria2 asks no further tracker once one has answered. So every second announce fails, and aria2 goes on to the others.
+    """
+
+    def __init__(self, network: Network, peers: Sequence[str]) -> None:
+        self._network = network
+        self._peers = peers[:MAX_PEERS]
+        self._announces = 0
+
+    async def announce(self, query: str, _: ByteRange) -> Reply:
+        # aria2 starts twice: for the metadata, and for the content.
+        self._announces = 0 if "&event=started" in query else self._announces + 1
+        if self._announces % 2:
+            return reply_with(b"d14:failure reason12:ask the nexte")
+        found = [one for some in await asyncio.gather(*map(self._look_up, self._peers)) for one in some]
+        ipv4, ipv6 = (b"".join(one for one in found if len(one) == length) for length in (6, 18))
+        # The interval grows, because it also applies to the other trackers as long as they fail.
+        interval = min(1 + self._announces**2, MAX_INTERVAL_S)
+        return reply_with(b"d8:intervali%de5:peers%d:%b6:peers6%d:%be" % (interval, len(ipv4), ipv4, len(ipv6), ipv6))
+
+    async def _look_up(self, peer: str) -> list[bytes]:
+        """Return the addresses of a peer that the task may use, in compact form (BEP 23 and 7)."""
+        url = split(f"//{peer}")
+        try:
+            addresses = await self._network.addresses(url.host, self._network.usual_reach) if url.port else []
+        except GatewayError:
+            return []
+        return [address.packed + url.port.to_bytes(2) for address in map(ip_of, addresses) if address]
