@@ -21,7 +21,7 @@ MAX_NAME_CHARS = 255
 
 
 class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """An uploaded torrent or Metalink.
+    """A torrent or Metalink that the nodes store.
 
     `kind`: `torrent` or `metalink`. `digest`: SHA-256 in hex, by which nodes fetch it. `size`: bytes of the selected
     files, 0 if unknown. `info_hash`: of a torrent, in hex. `has_secrets`: its links contain passkeys, tokens or passwords.
@@ -261,6 +261,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     queue_position: int = 0
     size: int = 0
     validator: str = ""
+    linked_document: Document | None = None
+    """The torrent or Metalink that its link has led to. Later attempts use it, because the link may work only once."""
     connections: int = 0
     reason: str = ""
     not_before: int = 0
@@ -279,6 +281,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def assigned_to(self) -> str | None:
         """The node that works on the task now, if any."""
         return self.node if self.state in ASSIGNED else None
+
+    @property
+    def document(self) -> Document | None:
+        """The stored document that the task needs, if any."""
+        return self.spec.document or (None if self.state in FINAL else self.linked_document)
 
     @property
     def holder(self) -> str | None:

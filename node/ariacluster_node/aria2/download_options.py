@@ -45,7 +45,12 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, job: Job) -> "Aria2Job":
-        return cls(**msgspec.structs.asdict(job), links=job.document.links if job.document else job.urls)
+        own = cls(**msgspec.structs.asdict(job), links=job.document.links if job.document else job.urls)
+        return (
+            msgspec.structs.replace(own, urls=(), document=job.linked_document, out=None)
+            if job.linked_document
+            else own
+        )
 
     @property
     def is_magnet(self) -> bool:

@@ -12,6 +12,7 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
+from ariacluster.domain.task import FailureKind
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
@@ -311,6 +312,9 @@ class Aria2Downloader:
         job, error = running.job, running.gateway.error
         if isinstance(error, Redirected) and job.document is None:
             return await self._continue_as(replace(job, urls=(error.url,), depth=job.depth + 1), failed)
+        if job.linked_document and failed.error_kind is FailureKind.LINK:
+            # The mirrors of a stored Metalink may have expired, or need the cookies that came with it.
+            return await self._continue_as(replace(job, urls=job.links, document=None, linked_document=None), failed)
         if failed.error_code not in _CANNOT_WRITE:
             return failed
         answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
@@ -376,7 +380,8 @@ class Aria2Downloader:
         # With this option, aria2 would give up a connection that waits for a reader's.
         steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
         steering.size = download.total
-        download = replace(download, extra_bytes=steering.extra_bytes)
+        document = job.document if job.depth and not job.is_magnet else None
+        download = replace(download, extra_bytes=steering.extra_bytes, document=document)
         if job.document is None and gateway.files:
             file = gateway.files[0]
             name = file.final_name or unusable_name(job)

@@ -39,6 +39,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     retry_after: int = 0
     extra_bytes: int = 0
     """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
+    document: DocumentFile | None = None
+    """The torrent or Metalink that its link has just led to."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +61,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     size: int = 0
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
+    linked_document: DocumentFile | None = None
+    """The torrent or Metalink that `urls` have led to in an earlier attempt."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 

@@ -12,7 +12,7 @@ import msgspec
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, Result, Task, TaskSpec
+from ariacluster.domain.task import Document, FailureKind, Result, Task, TaskSpec
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system.node_info import Membership
@@ -39,13 +39,14 @@ class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
     """Record the file size in bytes (0: unknown) and the validator (ETag or Last-Modified) that the origin reported.
 
     `links_hash` identifies the links that were requested (`hash_links`), because the task may have new ones by now; 0
-    matches any.
+    matches any. `document`: the torrent or Metalink behind the links.
     """
 
     task: str
     size: int = 0
     validator: str = ""
     links_hash: int = 0
+    document: Document | None = None
 
 
 class Assign(msgspec.Struct, frozen=True, tag="assign"):

@@ -99,7 +99,8 @@ def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: in
     if command.links_hash and command.links_hash != hash_links(task.spec):
         return Refusal("conflict", message("refused.links_changed", id=command.task))
     size = command.size if command.size > 0 else task.size
-    updated = msgspec.structs.replace(task, size=size, validator=command.validator or task.validator)
+    validator, document = command.validator or task.validator, command.document or task.linked_document
+    updated = msgspec.structs.replace(task, size=size, validator=validator, linked_document=document)
     if task.size not in (0, size) or task.validator not in ("", updated.validator):
         updated = msgspec.structs.replace(updated, spare_nodes=())  # parts of another file
     if updated != task:
@@ -278,6 +279,8 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     }
     if new.not_before != old.not_before and task.state is TaskState.PENDING:
         fields["not_before"] = _not_before(new.not_before, at)
+    if task.linked_document and task.linked_document.has_secrets and not credential_detection.has_same_route(old, new):
+        fields["linked_document"] = None  # a new proxy could read its passkeys
     if command.size is not None:
         fields["size"] = max(0, command.size)
     if task.assigned_to is not None and _must_restart(state, task, new):
@@ -307,7 +310,7 @@ def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
 
 
 def _reset_attempts() -> dict[str, Any]:
-    return {"failures": (), "failed_attempts": 0, "reason": ""}
+    return {"failures": (), "failed_attempts": 0, "reason": "", "linked_document": None}
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:

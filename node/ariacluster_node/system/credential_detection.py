@@ -273,13 +273,18 @@ def check_inherited(new: TaskSpec, old: TaskSpec, entered: TaskSpec) -> None:
 
     `entered`: the links, headers and options that the request itself contains. All three are decrypted.
     """
-    if _route_of(new) == _route_of(old):
+    if has_same_route(old, new):
         return
     names = {name for name, _ in set(_secrets_of(new)) - set(_secrets_of(entered))}
     if new.document is not None and new.document.has_secrets:
         names.add(f"links in the {new.document.kind}")
     if names:
         raise InvalidInput("input.exposed_secrets", secrets=", ".join(sorted(names)), field="options")
+
+
+def has_same_route(old: TaskSpec, new: TaskSpec) -> bool:
+    """Return whether the requests of both pass the same machines."""
+    return _route_of(old) == _route_of(new)
 
 
 def _route_of(spec: TaskSpec) -> tuple[dict[str, str], list[str]]:

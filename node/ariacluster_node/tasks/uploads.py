@@ -1,6 +1,6 @@
-"""Uploaded torrent and Metalink documents.
+"""Torrent and Metalink documents: uploaded ones, and those that links have led to.
 
-A document is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
+An upload is stored on a majority of the voters before its task is accepted. Every node fetches the documents that the
 state refers to, so that any node can run the task, and deletes those that have been unused for a while.
 """
 
@@ -66,6 +66,12 @@ class Documents:
             document = await finish_in_thread(_read, kind, data, options)
             await self._store_local(document.digest, data)
         await self._replicate(document.digest, data)
+        return document
+
+    async def keep(self, file: DocumentFile) -> Document:
+        """Store the document that a link has led to. The other nodes fetch it once a task refers to it."""
+        document = await asyncio.to_thread(_read, file.kind, file.data, {})
+        await self._store_local(document.digest, file.data)
         return document
 
     async def size_of(self, document: Document, options: Mapping[str, str]) -> int:
@@ -187,8 +193,8 @@ class Documents:
         needed: set[str] = set()
         for number, task_id in enumerate(list(self._replica.state.order.values()), 1):
             task = self._replica.state.tasks.get(task_id)
-            if task is not None and task.spec.document is not None:
-                needed.add(task.spec.document.digest)
+            if task is not None and task.document is not None:
+                needed.add(task.document.digest)
             if number % CHUNK_SIZE == 0:
                 await asyncio.sleep(0)
         return needed
@@ -216,7 +222,7 @@ class Documents:
             self._wake()
 
     def _is_missing(self, task: Task | None) -> bool:
-        document = task.spec.document if task else None
+        document = task.document if task else None
         return document is not None and self._local is not None and document.digest not in self._local
 
 

@@ -1,6 +1,7 @@
 """The worker's view of aria2: its downloads and their attempts. Turns tasks into jobs, applies limits, and notices crashes."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,12 +11,15 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Document, Task
 from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
+from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.files import copy_placement
 from ariacluster_node.state import retry
+from ariacluster_node.state.commands import Command, SetFileInfo
 from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.origin_servers import hash_links
 from ariacluster_node.tasks.uploads import Documents
 from ariacluster_node.worker.reconcile import corrected_order
 
@@ -58,6 +62,7 @@ class Aria2State:
         self._limits: Aria2Limits | None = None
         self._addresses: dict[str, str] = {}
         """This machine's address when each active download was first seen."""
+        self._kept: dict[str, tuple[DocumentFile, Document]] = {}
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
@@ -145,10 +150,15 @@ class Aria2State:
         elif retry.had_range_mismatch(task):
             spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
+        linked_document = None
+        if task.linked_document and spec.checksum is None:  # a checksum refers to the file behind the link itself
+            with suppress(AriaClusterError):  # no node has it now, so ask the link
+                linked_document = await self._documents.file_of(task.linked_document, spec.options)
         return Job(
             gid=task.id,
             urls=() if document or spec.copy_of else spec.urls,
             document=document,
+            linked_document=linked_document,
             folder=folder,
             out=out or spec.out,
             options=spec.options,
@@ -160,6 +170,25 @@ class Aria2State:
             local_servers=self._local_servers(task),
             size=task.size,
         )
+
+    async def keep_documents(self, tasks: Sequence[Task]) -> list[Command]:
+        """Store the documents that the tasks' links have led to, and return the commands that record them."""
+        found = {
+            task.id: download.document
+            for task in tasks
+            if (download := self.downloads.get(task.id)) and download.document and not task.spec.document
+            if self.attempts.get(task.id) == task.attempt
+        }
+        known, self._kept = self._kept, {}
+        for gid, file in found.items():
+            with suppress(AriaClusterError):  # the download doesn't depend on it
+                is_known = gid in known and known[gid][0] is file
+                self._kept[gid] = known[gid] if is_known else (file, await self._documents.keep(file))
+        return [
+            SetFileInfo(task.id, links_hash=hash_links(task.spec), document=kept[1])
+            for task in tasks
+            if (kept := self._kept.get(task.id)) and kept[1] != task.linked_document
+        ]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         """Remove downloads; see `Downloader`."""

@@ -147,8 +147,8 @@ class ActionRunner:
     async def _add_downloads(self, actions: Sequence[AddDownload]) -> list[Outcome]:
         """Start the tasks in one batch. Those with a document run separately, as they may have to fetch it from another
         node."""
-        plain = [action for action in actions if action.task.spec.document is None]
-        parts = [plain, *([action] for action in actions if action.task.spec.document is not None)]
+        plain = [action for action in actions if action.task.document is None]
+        parts = [plain, *([action] for action in actions if action.task.document is not None)]
         async with asyncio.TaskGroup() as group:
             runs = [group.create_task(self._add_batch(part)) for part in parts if part]
         outcomes = {task_id: outcome for run in runs for task_id, outcome in run.result().items()}
@@ -253,7 +253,7 @@ class ActionRunner:
         task, size = action
         if (download := self._aria2.downloads.get(task.id)) and download.page:
             size = task.size  # the next attempt needs the expected size to recognize the page again
-        if task.spec.document is not None:
+        if task.document is not None:
             size = max(size, task.size)  # aria2 counts only the started files of a Metalink
         return Start(task.id, task.attempt, size)
 

@@ -189,7 +189,7 @@ class Worker:
             self._wake()
             return
         # Before the plan is executed, because that removes and replaces the downloads that these commands describe.
-        commands = failures + self._crash_commands(tasks)
+        commands = failures + self._crash_commands(tasks) + await self._aria2.keep_documents(tasks)
         result = await self._execute(self._plan(tasks))
         await self._report(commands + result.commands)
         # After the plan, because these two apply only to tasks whose downloads it has stopped.

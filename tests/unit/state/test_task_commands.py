@@ -4,7 +4,17 @@ import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FailureKind, Priority, Result, Task, TaskSpec, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import (
+    Document,
+    FailureKind,
+    Priority,
+    Result,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+    spec_size,
+)
 from ariacluster.messages import message, to_text
 from ariacluster_node.state import task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -208,6 +218,20 @@ def test_probe_of_an_old_link_is_ignored() -> None:
     assert life.commit(SetFileInfo("t", 7, "new", hash_links(life.row.spec))) is None
     assert life.commit(SetFileInfo("t", 8)) is None, "whichever was asked"
     assert (life.row.size, life.row.validator) == (8, "new")
+
+
+@pytest.mark.parametrize(("options", "is_kept"), [({"split": "2"}, True), ({"all-proxy": "http://proxy:1"}, False)])
+def test_linked_document_with_passkey_is_not_used_with_a_new_proxy(options: dict[str, str], is_kept: bool) -> None:
+    document = Document(kind="torrent", digest="0" * 64, name="film", has_secrets=True)
+    life = Life(SetFileInfo("t", document=document))
+    assert life.commit(Edit("t", msgspec.structs.replace(SPEC, options=options), spec_hash(SPEC))) is None
+    assert life.row.document == (document if is_kept else None)
+
+
+def test_retry_forgets_linked_document() -> None:
+    life = Life(SetFileInfo("t", document=Document(kind="torrent", digest="0" * 64, name="film")), Cancel("t"))
+    assert life.commit(Retry("t")) is None
+    assert life.row.document is None
 
 
 def test_probe_does_not_shorten_the_retry_delay() -> None:
