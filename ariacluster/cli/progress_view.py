@@ -26,7 +26,7 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
-from ariacluster.cli.task_view import locations, reason_text
+from ariacluster.cli.task_view import locations, next_steps, reason_text
 from ariacluster.cli.task_watch import FINAL_STATES, View, Watch, follow
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.resources import TaskResource
@@ -90,6 +90,8 @@ class LinesView(RecordsView):
         if more := " ".join(locations(task)) or short_status(task):
             line.append(f"  {plain(more)}", style="dim")
         self._output.sentence(line)
+        for step in next_steps(task):
+            self._output.note(plain(step))
 
     def gone(self, task: TaskResource) -> None:
         self._output.sentence(Text(f"{task.id}  - removed      {plain(task.name)}"))
@@ -132,8 +134,8 @@ class LiveView:
         if task.status in FINAL_STATES:
             self._task_speeds.pop(task.id, None)
             self._output.lines(finished_lines(task, self._output.width))
-            for place in locations(task):
-                self._output.sentence(Text(f"  {plain(place)}"))
+            for line in (*locations(task), *next_steps(task)):
+                self._output.sentence(Text(f"  {plain(line)}"))
 
     def gone(self, task: TaskResource) -> None:
         icon = TASK_ICONS["canceled"]

@@ -1,10 +1,11 @@
-"""Ask for confirmation."""
+"""Ask for confirmation, or for a password."""
 
+import getpass
 import signal
 import sys
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Annotated
 
 import typer
@@ -46,6 +47,13 @@ def confirm(question: str) -> bool:
             answer = text.strip().lower()
             if answer in ("", "n", "no", "y", "yes"):
                 return answer.startswith("y")
+
+
+def ask_password(user: str) -> str:
+    """Ask without showing the input. Without a terminal, read a line from stdin."""
+    with _interruptible(), suppress(EOFError):
+        return getpass.getpass(f"Password of {user}: ") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
+    raise typer.Exit(ExitCode.FAILED)
 
 
 @contextmanager

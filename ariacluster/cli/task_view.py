@@ -1,5 +1,6 @@
 """Task table and task details."""
 
+import shlex
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
@@ -168,8 +169,17 @@ def reason_text(task: TaskResource) -> str:
     """Return why a task failed, waits, or runs on its node; empty if its files are in place."""
     if task.status == "failed":
         error = task.error_message or task.reason
-        return f"needs a new link: {error}" if task.needs_link else error
+        return f"needs a new link: {error}" if task.needs_link and not task.login_host else error
     return "" if task.is_settled else task.reason
+
+
+def next_steps(task: TaskResource) -> list[str]:
+    """Return the commands that may repair a failed task, each with its purpose."""
+    if task.login_host:
+        hosts = shlex.join(task.hosts_to_trust)
+        return [f"if you trust this host: ariacluster task trust {task.id} {hosts} --user NAME"]
+    steps = [f"add a new link: ariacluster task relink {task.id} URL"] if task.needs_link else []
+    return [*steps, f"or keep it anyway: ariacluster task keep {task.id}"] if task.can_keep else steps
 
 
 def locations(task: TaskResource) -> list[str]:
@@ -183,8 +193,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     facts: list[tuple[str, Text]] = [("id", Text(task.id)), ("state", _state_line(task, now))]
     if task.error_message:
         facts.append(("error", Text(plain(task.error_message), style="red")))
-    if task.needs_link:
-        facts.append(("what to do", Text(f"add a new link: ariacluster task relink {plain(task.id)} URL")))
+    facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
     if task.reason and task.reason != task.error_message:
         label = "chosen for" if task.worker_id else "waiting for" if task.status == "pending" else "reason"
         if task.status == "completed" and not task.is_settled:
@@ -259,7 +268,7 @@ def _attempts(task: TaskResource, width: int, now: datetime) -> list[Text]:
     for failure in task.failures:
         head = Text.assemble("  ", ("✗", "red"), f" attempt {failure.attempt} on {plain(failure.worker_name)}  ")
         body = Text(plain(failure.message))
-        body.append(f" (aria2 error {failure.error_code})" if failure.error_code else "", style="dim")
+        body.append(f" (aria2 error {failure.aria2_code})" if failure.aria2_code else "", style="dim")
         body.append(f"  {units.format_age(failure.at, now)}", style="dim")
         lines.extend(indent_wrapped(head, body, width))
     return lines

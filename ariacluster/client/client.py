@@ -28,6 +28,7 @@ from ariacluster.protocol.requests import (
     TaskFilter,
     TaskPatch,
     TransferRequest,
+    TrustRequest,
 )
 from ariacluster.protocol.resources import (
     BatchResult,
@@ -363,8 +364,14 @@ class NodeClient:
             "POST", fill_path(routes.TASK_RELINK, ref), body, TaskResource, idempotent=False
         )
 
+    async def trust(self, ref: str, body: TrustRequest) -> TaskResource:
+        """Retry a failed task with a login that other hosts get, too; the partial file is kept."""
+        return await self._transport.send(
+            "POST", fill_path(routes.TASK_TRUST, ref), body, TaskResource, idempotent=False
+        )
+
     async def run_action(self, ref: str, action: str) -> TaskResource:
-        """Run one of `routes.TASK_ACTIONS`. Raises `InvalidTransition` if the state of the task doesn't allow it."""
+        """Run one of `routes.TASK_ACTIONS`, or `keep`. Raises `InvalidTransition` if the state of the task doesn't allow it."""
         path = routes.TASK_ACTION.replace("{action}", action)
         return self._transport.decode(
             await self._transport.call("POST", fill_path(path, ref), idempotent=False), TaskResource

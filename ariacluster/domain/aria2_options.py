@@ -8,6 +8,9 @@ from ariacluster.messages import message
 
 MAX_NUMBER = 2**63 - 1
 
+LAST_ERROR_CODE = 32
+"""aria2 manual, "EXIT STATUS". Higher codes are those of the node."""
+
 _UNITS = {"": 1, "K": 1024, "M": 1024**2}
 
 
@@ -246,6 +249,11 @@ REFUSED: dict[str, str] = {
     "rpc-secret": _NODE_WIDE,
 }
 """Options that users often try, each with the reason for the error message."""
+
+
+def keeping_page(options: Mapping[str, str]) -> dict[str, str]:
+    """Return the options with which a task accepts a response that looks like an error page."""
+    return {**options, KEEP_PAGE: "true"}
 
 
 def may_seed(options: Mapping[str, str]) -> bool:

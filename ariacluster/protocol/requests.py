@@ -135,6 +135,19 @@ class RelinkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     headers: list[str] | None = None
 
 
+class TrustRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Body of `POST /tasks/{id}/trust`. `hosts`: each `HOST[:PORT]` that gets the login besides the servers of the links.
+
+    The task loses its stored logins and secret headers, because somebody else may have entered them. Give `user` and
+    `password`, or `headers`, in their place.
+    """
+
+    hosts: Annotated[list[str], msgspec.Meta(min_length=1)]
+    user: str = ""
+    password: str = ""
+    headers: list[str] = []
+
+
 class TransferRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Body of `POST /cluster/transfer`: name or id of the new leader; empty: any other voter."""
 

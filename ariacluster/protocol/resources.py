@@ -10,6 +10,7 @@ from datetime import date, datetime
 
 import msgspec
 
+from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.task import Copies
 from ariacluster.protocol.problems import Problem
 
@@ -49,7 +50,7 @@ class BulkResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed attempt. `error_code`: aria2's code, 0 if aria2 was not involved."""
+    """A failed attempt. `error_code`: aria2's code, or one of the node from 100 on; 0 if there is none."""
 
     attempt: int
     worker_id: str
@@ -59,6 +60,11 @@ class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
     error_code: int
     message: str
     message_code: str = ""
+
+    @property
+    def aria2_code(self) -> int:
+        """`error_code` if aria2's manual explains it, else 0."""
+        return self.error_code if self.error_code <= LAST_ERROR_CODE else 0
 
 
 class FileResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,6 +98,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     the partial data. `needs_link`: it failed because of its link, which `relink` can replace. `document`: `torrent` or
     `metalink` if it was uploaded. `secrets`: names of secret values, which are never shown. `total_bytes`: of the files
     selected by `select-file`; while aria2 runs, of the pieces that contain them.
+
+    `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
+    other host asks for its login, which `trust` allows.
 
     `locations`: the nodes that have the files; `stored_bytes`: the space that they take on all of them. `delivering`: copies
     are on their way to nodes that are online. `source`: the task whose files this one copies over the LAN, if the server
@@ -140,11 +149,19 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     source: str | None = None
     copy_of: str | None = None
     needs_link: bool = False
+    can_keep: bool = False
+    login_host: str | None = None
     upload_speed: int = 0
     info_hash: str | None = None
     document: str | None = None
     secrets: list[str] = []
     reason_code: str = ""
+
+    @property
+    def hosts_to_trust(self) -> list[str]:
+        """The hosts that get the task's login so far, and `login_host`."""
+        hosts = [*self.options.get(TRUSTED_HOSTS, "").split(","), self.login_host or ""]
+        return list(dict.fromkeys(filter(None, map(str.strip, hosts))))
 
     @property
     def is_settled(self) -> bool:

@@ -13,6 +13,7 @@ from tests.support.demo import webapp
 from tests.support.fakes.notification_sender import webhook
 from tests.support.nodes import Node
 from tests.support.processes import until
+from tests.support.servers.login import PASSWORD, USER, archive_of
 from tests.support.servers.origin import serving
 from tests.support.servers.torrent import swarm
 
@@ -127,6 +128,34 @@ async def test_draining_node_names_the_downloads_that_it_waits_for(watched: Watc
         page = await watched.open("/nodes")
         await page.get_by_role("link", name="1 download left").click()
         await expect(page.locator(".ac-download-row", has_text="slow.iso")).to_contain_text("No other node can take it")
+
+
+async def test_page_can_be_kept_and_a_login_host_allowed(watched: Watched, node: Node) -> None:
+    async with serving() as origin, archive_of(origin.url("/bytes/1000/data.nc")) as archive:
+        origin.expire("/film.mkv")
+        _, film = await node.post("/tasks", {"url": origin.url("/film.mkv")})
+        _, data = await node.post("/tasks", {"url": archive.url.replace("//", f"//{USER}:old@")})
+        page = await watched.open(f"/tasks/{film['id']}")
+        await expect(page.locator(".ac-task-error")).to_contain_text("This link has expired")
+        await page.get_by_role("button", name="Keep it anyway").click()
+        await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
+
+        await watched.open(f"/tasks/{data['id']}")
+        await page.get_by_role("button", name="Allow host").click()
+        await expect(page.get_by_label("Trusted hosts")).to_have_value(archive.login_host)
+        await page.get_by_label("User name").fill(USER)
+        await page.locator("input[type=password]").fill(PASSWORD)
+        assert await watched.violations() == []
+        await page.keyboard.press("Enter")
+        await expect(page.locator(".ac-task-top")).to_contain_text("Completed")
+
+        await watched.open("/tasks?add=")
+        await page.locator("textarea[name=text]").fill(f"{archive.url}?again")
+        await page.get_by_role("button", name="More options").click()
+        await page.get_by_label("HTTP headers").fill(f"Authorization: {archive.logins[-1]}")
+        await page.get_by_label("Trusted hosts").fill(f"a.invalid, {archive.login_host}")
+        await page.locator("dialog button[type=submit]").click()
+        await expect(page.locator("[data-task]", has_text="Completed")).to_have_count(3)
 
 
 async def test_schedule_and_notifications_can_be_set(watched: Watched, node: Node) -> None:

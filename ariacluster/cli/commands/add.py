@@ -66,6 +66,7 @@ def add_to(app: typer.Typer) -> None:
         "ariacluster add debian.torrent 'magnet:?xt=urn:btih:…' --paused",
         "grep iso links.txt | ariacluster add --input-file - --priority low",
         "ariacluster add https://a.example/f.zip --mirror https://b.example/f.zip --checksum sha-256=…",
+        "ariacluster add https://ann:PASSWORD@data.example/f.nc --option trusted-hosts=login.example",
     ]
     command(app, "add", examples=examples)(add)
     command(app, "create", hidden=True, examples=["ariacluster create https://example.org/disk.iso"])(add)

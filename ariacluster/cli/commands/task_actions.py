@@ -12,7 +12,7 @@ from ariacluster.cli.commands.completion import complete_nodes, complete_tags, c
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import exit_code
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.prompt import YesOption, confirm_or_exit
+from ariacluster.cli.prompt import YesOption, ask_password, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     NodeOption,
@@ -30,7 +30,7 @@ from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
 from ariacluster.domain.task import PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.protocol.problems import error_from
-from ariacluster.protocol.requests import TaskFilter, TaskPatch
+from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BulkResult
 from ariacluster.units import format_count, format_size, plural
 
@@ -127,6 +127,12 @@ def add_to(tasks: typer.Typer) -> None:
         "ariacluster task relink 1f2e3d4c https://example.org/file --header 'Cookie: session=…'",
     ]
     command(tasks, "relink", examples=relink_examples)(relink)
+    command(tasks, "keep", examples=["ariacluster task keep 1f2e3d4c"])(keep)
+    trust_examples = [
+        "ariacluster task trust 1f2e3d4c login.example.org --user ann",
+        "ariacluster task trust 1f2e3d4c login.example.org --header 'Authorization: Bearer …'",
+    ]
+    command(tasks, "trust", examples=trust_examples)(trust)
 
 
 def action_command(action: Action) -> Work:
@@ -315,6 +321,32 @@ async def relink(
     return await _for_each(
         invocation, [task], lambda client, ref: client.relink(ref, urls, headers=header or None), ARGUMENTS
     )
+
+
+async def keep(invocation: Invocation, tasks: TaskArguments) -> int:
+    """Keep a file that was taken for an error page. It is downloaded again only if its node no longer has it."""
+    return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.run_action(ref, "keep"))
+
+
+async def trust(
+    invocation: Invocation,
+    task: TaskArgument,
+    hosts: Annotated[list[str], typer.Argument(metavar="HOST", help="Each HOST[:PORT] that may get the login.")],
+    user: Annotated[
+        str,
+        typer.Option("--user", metavar="NAME", help="The user name. Asks for the password, or reads it from stdin."),
+    ] = "",
+    header: Annotated[
+        list[str] | None, typer.Option("--header", metavar="'Name: value'", help="A header with a token or cookie.")
+    ] = None,
+) -> int:
+    """Send the login of a failed task to other hosts, too, such as a login server. It continues where it stopped.
+
+    Enter the login again: it replaces the stored passwords and secret headers, which may be somebody else's.
+    """
+    request = TrustRequest(hosts=hosts, user=user, password=ask_password(user) if user else "", headers=header or [])
+    arguments = ARGUMENTS | {"user": "--user", "options": "HOST"}
+    return await _for_each(invocation, [task], lambda client, ref: client.trust(ref, request), arguments)
 
 
 async def _run_action(

@@ -25,6 +25,7 @@ from ariacluster.protocol.requests import (
     TaskCreate,
     TaskFilter,
     TaskPatch,
+    TrustRequest,
 )
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.peers import is_from_member
@@ -292,6 +293,33 @@ async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
     services = await write_services(request)
     return json_response(await services.task_actions.relink(request.match_info["id"], body))
+
+
+@routes.operation(
+    "post",
+    paths.TASK_KEEP,
+    "Keep a file that was taken for an error page",
+    resources.TaskResource,
+    errors=(InvalidTransition,),
+)
+async def keep(request: web.Request) -> web.Response:
+    services = await write_services(request)
+    return json_response(await services.task_actions.keep(request.match_info["id"]))
+
+
+@routes.operation(
+    "post",
+    paths.TASK_TRUST,
+    "Retry a failed task with a login that other hosts get, too",
+    resources.TaskResource,
+    body=TrustRequest,
+    example={"hosts": ["login.example.com"], "user": "ann", "password": "secret"},
+    errors=(InvalidTransition,),
+)
+async def trust(request: web.Request) -> web.Response:
+    body = await parse_body(request, TrustRequest)
+    services = await write_services(request)
+    return json_response(await services.task_actions.trust(request.match_info["id"], body))
 
 
 for action in paths.TASK_ACTIONS:

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from ariacluster.domain import task_validation
+from ariacluster.domain.aria2_options import LAST_ERROR_CODE
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.task import FINAL, Document, Task, TaskState, name_of
@@ -252,13 +253,16 @@ def status_of(
     if task.state in FINAL:
         code, status["errorMessage"] = _error(task)
         status["errorCode"] = str(code)
+    elif task.state is TaskState.PENDING and task.failures:
+        status["errorMessage"] = to_text(task.failures[-1].message)  # without a code, which clients take for the end
     return {key: value for key, value in status.items() if key in wanted} if wanted else status
 
 
 def _error(task: Task) -> tuple[int, str]:
     if task.state is TaskState.FAILED:
         last = task.failures[-1] if task.failures else None
-        return (last.code if last and last.code else 1), to_text(task.reason or (last.message if last else ""))
+        code = last.code if last and 0 < last.code <= LAST_ERROR_CODE else 1  # clients know only aria2's codes
+        return code, to_text(task.reason or (last.message if last else ""))
     return (REMOVED if task.state is TaskState.CANCELED else 0), ""
 
 

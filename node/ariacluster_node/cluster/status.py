@@ -15,7 +15,7 @@ from ariacluster.protocol.resources import (
     StatusResource,
 )
 from ariacluster.time_zones import to_datetime, week_minute
-from ariacluster.units import format_size, format_wait
+from ariacluster.units import format_size
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
@@ -23,6 +23,7 @@ from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.api_resources import node_resource
+from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.status_report import NodeView
@@ -207,11 +208,8 @@ class ClusterStatus:
     def _holds(self) -> list[str]:
         """Describe the origin servers that asked for fewer requests."""
         now = self._clock.now()
-        held = sorted((o.until, name) for name, o in self._replica.state.holds.items() if o.until > now)
-        messages = [
-            message("waiting.throttled", server=name, time=format_wait((until - now) / 1000))
-            for until, name in held[:MAX_LISTED_ORIGINS]
-        ]
+        held = sorted((o.until, name, o) for name, o in self._replica.state.holds.items() if o.until > now)
+        messages = [hold_reason(name, hold, now) for _, name, hold in held[:MAX_LISTED_ORIGINS]]
         if more := len(held) - len(messages):
             messages.append(message("cluster.more_throttled", n=more))
         return messages

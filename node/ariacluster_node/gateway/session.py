@@ -155,9 +155,10 @@ class Session:
         self.options, self.local_servers = options, local_servers
         self.timeout = int(options.get("timeout", TIMEOUT_S))
         self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
-        scheme = "https" if any(link.startswith("https:") for link in links) else "http"
+        self._scheme = "https" if any(split(link).scheme == "https" for link in links) else "http"
+        """The least that trusted hosts must speak."""
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
-        self._trusted = [*links, *(f"{scheme}://{host}" for host in hosts)]
+        self._trusted = [*links, *(f"{self._scheme}://{host}" for host in hosts)]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
         self._cookies: aiohttp.CookieJar | None = None
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
@@ -224,7 +225,9 @@ class Session:
             return proxy_error(proxy, retry.UNKNOWN_ERROR, message("proxy.refused", host=host, reply="407"))
         has_login = self._login(link, link) or any(line.lower().startswith("authorization:") for line in self._lines)
         if raw.status == 401 and has_login and not self.trusts(url):
-            return GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=host), status=401)
+            can_be_trusted = is_trusted(url, [f"{self._scheme}://{host}"])
+            reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
+            return GatewayError(retry.LOGIN_FAILED, reason, status=401)
         return status_error(raw.status, host, retry_after_of(raw.headers, self.clock.now()))
 
     async def _send(self, method: str, link: str, url: str, extra: Mapping[str, str]) -> aiohttp.ClientResponse:

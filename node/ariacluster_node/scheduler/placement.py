@@ -12,7 +12,7 @@ from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.origin_servers import Access, origins_of
+from ariacluster_node.state.origin_servers import Access, hold_reason, origins_of, with_cause
 from ariacluster_node.state.queue import Requirements, requirements_of
 from ariacluster_node.state.retry import SERVER_PROBLEMS
 from ariacluster_node.system.status_report import NodeView
@@ -320,7 +320,7 @@ def origin_wait_reason(state: ClusterState, task: Task, now: int) -> str:
         return unreachable
     for origin in origins_of(task.spec):
         if (hold := state.holds.get(origin)) and hold.until > now:
-            return message("waiting.throttled", server=origin, time=format_wait((hold.until - now) / 1000))
+            return hold_reason(origin, hold, now)
         limit = state.settings.limit_of(origin)
         if limit and state.connections_to(origin) >= limit:
             return message("waiting.limit", server=origin, n=limit)
@@ -340,6 +340,10 @@ def _unreachable_reason(state: ClusterState, task: Task, now: int) -> str:
     if not matching or any(state.access_of(m.id, origins, now) is not Access.NONE for m in matching):
         return ""
     next_try = min((one.until for o in origins for one in state.outages[o].values() if one.until > now), default=now)
+    # The nodes may have different causes. That of a node that can run the task comes first.
+    nodes = {m.id for m in matching}
+    *_, cause = max((node in nodes, one.until, one.cause) for o in origins for node, one in state.outages[o].items())
     if any(state.probes(m.id, origins) for m in matching) or next_try <= now:
-        return message("waiting.probe", servers=origins)
-    return message("waiting.unreachable", servers=origins, time=format_wait((next_try - now) / 1000))
+        return with_cause(cause, message("waiting.probe", servers=origins), "")
+    time = format_wait((next_try - now) / 1000)
+    return with_cause(cause, message("waiting.unreachable", servers=origins, time=time), time)

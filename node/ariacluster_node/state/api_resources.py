@@ -19,7 +19,7 @@ from ariacluster.protocol.resources import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.state.file_locations import result_at
-from ariacluster_node.state.retry import LOCAL_SERVER
+from ariacluster_node.state.retry import LOCAL_SERVER, WHOLE_PAGE
 from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
 
@@ -82,6 +82,8 @@ def task_resource(
         source=task.source or None,
         copy_of=task.spec.copy_of.task if task.spec.copy_of else None,
         needs_link=_needs_link(task),
+        can_keep=can_keep(task),
+        login_host=_login_host(task),
         info_hash=_info_hash(task),
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
@@ -116,9 +118,26 @@ def _info_hash(task: Task) -> str | None:
     return info_hash_of(first) or None if first[:7].lower() == "magnet:" else None
 
 
+def _final_failure(task: Task) -> Failure | None:
+    return task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
+
+
 def _needs_link(task: Task) -> bool:
-    last = task.failures[-1] if task.state is TaskState.FAILED and task.failures else None
+    last = _final_failure(task)
     return last is not None and last.kind is FailureKind.LINK and last.code != LOCAL_SERVER
+
+
+def can_keep(task: Task) -> bool:
+    """Return whether the task failed because its whole file looks like an error page. A page in place of the rest of a file
+    doesn't count: it would replace the partial data."""
+    return (last := _final_failure(task)) is not None and last.code == WHOLE_PAGE
+
+
+def _login_host(task: Task) -> str | None:
+    parsed = parse(last.message) if (last := _final_failure(task)) else None
+    if parsed and parsed[0] == "failure.redirected":
+        parsed = parse(str(parsed[1].get("error")))
+    return str(parsed[1].get("host", "")) if parsed and parsed[0] == "failure.login_host" else None
 
 
 MAX_WAITS_FOR = 10

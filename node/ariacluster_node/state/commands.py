@@ -117,7 +117,8 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `give_up`: why the task fails; None: it is retried after `delay_ms`. `origin_delays_ms`: pause for each of its origins.
     `counts`: towards `max_attempts`. `discard`: the partial data is useless. `clears_crashes`: the task did not cause
-    earlier crashes. `since`: see `Failure`.
+    earlier crashes. `since`: see `Failure`. `names_host`: the message says which host is at fault, so the tasks that wait
+    for the same origins show it, too.
     """
 
     give_up: str | None = None
@@ -127,6 +128,7 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     discard: bool = False
     clears_crashes: bool = False
     since: int = 0
+    names_host: bool = False
 
 
 class Fail(msgspec.Struct, frozen=True, tag="fail"):
@@ -195,10 +197,17 @@ class Resume(msgspec.Struct, frozen=True, tag="resume"):
     task: str
 
 
-class Retry(msgspec.Struct, frozen=True, tag="retry"):
-    """Retry a failed or canceled task. Its failures are cleared; its partial data is kept."""
+class Retry(msgspec.Struct, frozen=True, omit_defaults=True, tag="retry"):
+    """Retry a failed or canceled task. Its failures are cleared; its partial data is kept.
+
+    `spec`: replaces that of the task; its links lead to the same file. `expected_hash`: see `Edit`. `delay_ms`: how long the
+    task waits before it is assigned.
+    """
 
     task: str
+    spec: TaskSpec | None = None
+    expected_hash: int = 0
+    delay_ms: int = 0
 
 
 class Relink(msgspec.Struct, frozen=True, tag="relink"):

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
-from ariacluster.messages import message
+from ariacluster.messages import message, parse
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
@@ -56,6 +56,7 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         # It has run for long without a crash, so it did not cause the earlier ones either.
         clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
+        names_host=not {"host", "proxy"}.isdisjoint(parsed[1] if (parsed := parse(command.message)) else ()),
     )
 
 
@@ -84,10 +85,12 @@ def _failure(task: Task, command: Fail | Release, at: int, since: int) -> Failur
 def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
     verdict = command.verdict or _judge(state, task, command, at)
     delays = dict(zip(origins_of(task.spec), map(_limit_delay, verdict.origin_delays_ms), strict=False))
+    cause = command.message if verdict.names_host else ""
     if command.kind is FailureKind.THROTTLED:
-        _throttle_origins(state, {origin: max(delay, command.retry_after) for origin, delay in delays.items()}, at)
+        delays = {origin: max(delay, command.retry_after) for origin, delay in delays.items()}
+        _throttle_origins(state, delays, cause, at)
     elif command.kind is FailureKind.UNREACHABLE:
-        _record_unreachable(state, task, delays, at)
+        _record_unreachable(state, task, delays, cause, at)
     return _end_attempt(state, task, command, verdict, at)
 
 
@@ -126,12 +129,12 @@ def _next_hold(state: ClusterState, origin: str, at: int) -> Hold:
     return Hold(known.until, known.consecutive_failures + (known.until <= at))
 
 
-def _throttle_origins(state: ClusterState, delays: dict[str, int], at: int) -> None:
+def _throttle_origins(state: ClusterState, delays: dict[str, int], cause: str, at: int) -> None:
     """Put the origins on hold for all nodes."""
     holds = {origin: hold for origin, hold in state.holds.items() if hold.until + BACKOFF_RESET_MS >= at}
     for origin, delay in delays.items():
         hold = _next_hold(state, origin, at)
-        holds[origin] = Hold(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.consecutive_failures)
+        holds[origin] = Hold(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.consecutive_failures, cause)
     state.holds = holds
 
 
@@ -143,7 +146,7 @@ def _next_outage(state: ClusterState, origin: str, task: Task, at: int) -> Outag
     return Outage(known.until, known.consecutive_failures + (known.until <= at), known.since)
 
 
-def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], at: int) -> None:
+def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int], cause: str, at: int) -> None:
     """Record that the task's node cannot reach the origins, and when it may try again."""
     unreachable = dict(state.outages)
     for oldest in list(islice(unreachable, 2)):  # more than a failure usually adds, so expired ones can't pile up
@@ -151,7 +154,7 @@ def _record_unreachable(state: ClusterState, task: Task, delays: dict[str, int],
             del unreachable[oldest]
     for origin, delay in delays.items():
         outage = _next_outage(state, origin, task, at)
-        delayed = msgspec.structs.replace(outage, until=max(outage.until, at + delay))
+        delayed = msgspec.structs.replace(outage, until=max(outage.until, at + delay), cause=cause)
         unreachable[origin] = unreachable.pop(origin, {}) | {task.node or "": delayed}
     state.outages = unreachable
 

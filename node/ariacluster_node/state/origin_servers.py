@@ -11,6 +11,8 @@ import msgspec
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.url_parser import PORTS, split
+from ariacluster.messages import message
+from ariacluster.units import format_wait
 
 DEFAULT_CONNECTIONS = 8
 """Connections that a download opens to each origin by default: aria2's `split` as the node sets it."""
@@ -21,23 +23,26 @@ _PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
 
 
 class Hold(msgspec.Struct, frozen=True, gc=False):
-    """An origin that asked for fewer requests: no node contacts it before `until` (ms since the epoch)."""
+    """An origin that asked for fewer requests: no node contacts it before `until` (ms since the epoch). `cause`: the
+    message of the last failure if it names a host, which may be a proxy or the target of a redirect."""
 
     until: int
     consecutive_failures: int = msgspec.field(name="strikes")
+    cause: str = ""
 
 
 class Outage(msgspec.Struct, frozen=True, gc=False):
     """An origin that one node cannot reach: the node does not try again before `until` (ms since the epoch).
 
     `consecutive_failures`: 0 if this node can reach it again but another cannot. `since`: start of the outage.
-    `probe`: id of the task that tests whether the origin is back.
+    `probe`: id of the task that tests whether the origin is back. `cause`: see `Hold`.
     """
 
     until: int
     consecutive_failures: int = msgspec.field(default=0, name="strikes")
     since: int = 0
     probe: str = ""
+    cause: str = ""
 
 
 class Access(IntEnum):
@@ -69,6 +74,20 @@ def access(outages: Mapping[str, Outage], node: str, now: int) -> Access:
     if not own.consecutive_failures and not own.probe:
         return Access.FREE
     return Access.NONE if own.consecutive_failures and own.until > now else Access.PROBE
+
+
+def hold_reason(origin: str, hold: Hold, now: int) -> str:
+    """Return why all nodes wait for an origin, and for how long."""
+    time = format_wait((hold.until - now) / 1000)
+    return with_cause(hold.cause, message("waiting.throttled", server=origin, time=time), time)
+
+
+def with_cause(cause: str, reason: str, time: str) -> str:
+    """Add the last failure to a `reason` that blames the server of a link. Replace it if another host is at fault. `time`:
+    until the next attempt, empty while one runs."""
+    if cause.startswith(("failure.proxy ", "failure.redirected ")):
+        return message("waiting.retry", reason=cause, time=time) if time else message("waiting.testing", reason=cause)
+    return message("waiting.cause", reason=reason, error=cause) if cause else reason
 
 
 def origins_of(spec: TaskSpec) -> tuple[str, ...]:

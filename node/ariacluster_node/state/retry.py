@@ -75,6 +75,9 @@ RANGE_MISMATCH, FILE_CHANGED = 104, 108
 FILE_SYSTEM_LIMIT = 110
 """Not a code of aria2: the node's file system refuses the size or the name of a file."""
 
+WHOLE_PAGE = 111
+"""Not a code of aria2: the complete file looks like an error page. The node keeps it, in case the user wants it."""
+
 CRASHED_ARIA2 = "failure.crashes"
 """Message code of an attempt that crashed aria2. Its error code is 0, like that of all other faults of a node."""
 
@@ -137,6 +140,7 @@ CAUSES: dict[int, Cause] = {
     TLS_MISMATCH: Cause(O, True, "failure.tls"),
     NEEDS_FTPS: Cause(L, False, "failure.ftps"),
     WEB_PAGE: Cause(L, False, "failure.refused_link"),
+    WHOLE_PAGE: Cause(L, False, "failure.refused_link"),
     NO_CONNECTION: Cause(U, True, "failure.unreachable"),
 }
 

@@ -228,7 +228,12 @@ def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outco
     return state.transition(task, "resume", at, not_before=due) or _forget_outages(state, task)
 
 
-def _retry(state: ClusterState, task: Task, _command: Retry, at: int) -> Outcome:
+def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
+    if command.spec is not None:
+        if spec_hash(task.spec) != command.expected_hash:
+            return Refusal("conflict", message("refused.edited", id=command.task))
+        due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
+        return state.transition(task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts())
     if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
         return state.transition(without_files(state, task), "redownload", at, **_reset_attempts())
     return state.transition(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)

@@ -200,10 +200,12 @@ class Publisher:
         return publication.receipt if publication else None
 
     def _content_hash(self, task_id: str) -> int | None:
-        """Return the hash of a complete but unpublished download; None if it is incomplete."""
+        """Return the hash of a complete but unpublished download; None if it is incomplete, or somebody has deleted it."""
+        folder = self._folder.of_task(task_id)
         try:
-            content, boot = (self._folder.of_task(task_id) / _COMPLETE).read_text().split(" ")
-            return (int(content) or None) if boot in ("", _boot_id()) else None
+            content, boot = (folder / _COMPLETE).read_text().split(" ")
+            is_there = any(not name.endswith(SUFFIX) for name in os.listdir(folder / DATA))
+            return (int(content) or None) if is_there and boot in ("", _boot_id()) else None
         except (OSError, ValueError):
             publication = self._receipts.get(task_id)  # left by an unfinished publication
             return (publication.content or None) if publication else None

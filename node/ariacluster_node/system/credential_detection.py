@@ -240,6 +240,22 @@ def with_links(spec: TaskSpec, urls: Sequence[str]) -> TaskSpec:
     return msgspec.structs.replace(spec, urls=tuple(urls), headers=headers, options=options)
 
 
+def with_trusted_hosts(spec: TaskSpec, hosts: Sequence[str], login: TaskSpec) -> TaskSpec:
+    """Return the spec with these trusted hosts, and with the options and headers of `login` in place of all secrets that such
+    hosts get. Raises like `check_inherited`."""
+    trusted = {TRUSTED_HOSTS: ",".join(hosts)}
+    new = msgspec.structs.replace(
+        spec,
+        urls=tuple(_LOGIN.sub(r"\1", url) for url in spec.urls),
+        headers=public_headers(spec.headers) + login.headers,
+        options=public_options(spec.options) | login.options | trusted,
+    )
+    if not (spec.document and spec.document.has_secrets):  # the logins in a document can't be replaced
+        spec = msgspec.structs.replace(spec, options=spec.options | trusted)
+    check_inherited(new, spec, login)  # the tokens in links stay, and a header may change their route
+    return new
+
+
 def public_headers(headers: Sequence[str]) -> tuple[str, ...]:
     """Return the headers as any server may get them."""
     public = []

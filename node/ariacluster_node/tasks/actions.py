@@ -5,11 +5,12 @@ from secrets import token_hex
 
 import msgspec
 
+from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FINAL, Task, TaskState, name_of
+from ariacluster.domain.task import FINAL, Task, TaskState, name_of, spec_hash
 from ariacluster.messages import message
-from ariacluster.protocol.requests import RelinkRequest, TaskPatch
+from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LocationResource, TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
@@ -17,7 +18,7 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import location_resource, offline_message, task_resource
+from ariacluster_node.state.api_resources import can_keep, location_resource, offline_message, task_resource
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Submit
 from ariacluster_node.state.file_locations import holders_of, locations_of, size_of, stored_bytes
 from ariacluster_node.state.origin_servers import allowed_connections
@@ -38,6 +39,9 @@ MIN_PREFIX = 4
 
 MOVE_ATTEMPTS = 3
 """Attempts per move: the leader may assign a new task at the same moment."""
+
+KEEP_DELAY_MS = 5_000
+"""Time for the node that has a kept file to publish it, before another node may request the link again."""
 
 
 class TaskActions:
@@ -64,7 +68,9 @@ class TaskActions:
     async def run_action(self, action: str, task_id: str) -> TaskResource:
         """Pause, resume, retry or cancel a task."""
         if action not in ACTIONS:
-            raise NotFound("request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink"]))
+            raise NotFound(
+                "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])
+            )
         task = self.find(task_id)
         await self._replica.change(ACTIONS[action](task.id))
         return self.show(task.id)
@@ -107,6 +113,27 @@ class TaskActions:
         """Give a task another link to the same file. Its partial files are kept."""
         task = self.find(task_id)
         await self._submissions.relink(task, request)
+        return self.show(task.id)
+
+    async def keep(self, task_id: str) -> TaskResource:
+        """Accept the file of a task that failed because it looks like an error page. The node that has the file publishes it;
+        if it is gone, it is downloaded again."""
+        task = self.find(task_id)
+
+        def command() -> Retry:
+            current = self.find(task.id)
+            if not can_keep(current):
+                raise InvalidTransition("refused.no_page", id=task.id)
+            spec = msgspec.structs.replace(current.spec, options=keeping_page(current.spec.options))
+            return Retry(task.id, spec, spec_hash(current.spec), KEEP_DELAY_MS)
+
+        await self._replica.change_current(command)
+        return self.show(task.id)
+
+    async def trust(self, task_id: str, request: TrustRequest) -> TaskResource:
+        """Retry a failed task with a login that other hosts get, too. Its partial files are kept."""
+        task = self.find(task_id)
+        await self._submissions.trust(task, request)
         return self.show(task.id)
 
     async def remove(self, task_id: str, *, data: bool = False) -> str:

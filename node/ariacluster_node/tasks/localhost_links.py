@@ -33,8 +33,9 @@ MAX_LOOKUPS = 16
 
 HARMLESS_OPTIONS = frozenset(
     {
-        "connect-timeout", "lowest-speed-limit", "max-connection-per-server", "max-download-limit", "max-tries",
-        "max-upload-limit", "min-split-size", "retry-wait", "seed-ratio", "seed-time", "select-file", "split", "timeout",
+        "connect-timeout", "keep-page", "lowest-speed-limit", "max-connection-per-server", "max-download-limit",
+        "max-tries", "max-upload-limit", "min-split-size", "retry-wait", "seed-ratio", "seed-time", "select-file", "split",
+        "timeout",
     }
 )  # fmt: skip
 """Anybody may change these: they don't decide what the server is asked."""

@@ -29,18 +29,18 @@ from ariacluster.domain.errors import (
 from ariacluster.domain.task import FINAL, Task, TaskSpec, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
-from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch
+from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import BatchItem, BatchResult
 from ariacluster.protocol.routes import MAX_BATCH
 from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
-from ariacluster_node.state.commands import Edit, Refusal, Relink, Submit
+from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_target
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
-from ariacluster_node.system.credential_detection import check_inherited, with_links
+from ariacluster_node.system.credential_detection import check_inherited, with_links, with_trusted_hosts
 from ariacluster_node.system.response_budget import ResponseBudget
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.uploads import Documents
@@ -186,6 +186,24 @@ class Submissions:
             stored = self._encrypt(spec, current, entered)
             task_validation.validate_size(stored)
             return Relink(task.id, stored.urls, stored.headers, spec_hash(current.spec))
+
+        await self._replica.change_current(command)
+
+    async def trust(self, task: Task, request: TrustRequest) -> None:
+        """Retry a failed task with a new login, which the hosts of the request get, too."""
+        login = {
+            name: value for name, value in (("http-user", request.user), ("http-passwd", request.password)) if value
+        }
+        if not (login or request.headers):
+            raise InvalidInput("input.no_login", field="user")
+        entered = TaskSpec(urls=(), options=login, headers=tuple(request.headers))
+
+        def command() -> Retry:
+            current = self._replica.state.tasks.get(task.id, task)
+            spec = with_trusted_hosts(self.request_of(current), request.hosts, entered)
+            task_validation.check_before_download(task.id, spec)
+            task_validation.validate_size(spec)
+            return Retry(task.id, self._credentials.encrypt(spec), spec_hash(current.spec))
 
         await self._replica.change_current(command)
 

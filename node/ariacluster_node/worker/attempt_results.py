@@ -42,7 +42,7 @@ def aria2_crashed(task: Task, crashes: int) -> Fail:
 
 def got_web_page(task: Task, text: str) -> Fail:
     """Build the failure of a task whose link returns a web page instead of the file. `text`: the page's title."""
-    return attempt_failed(task, retry.WEB_PAGE, message("failure.web_page", name=name_of(task), text=text))
+    return attempt_failed(task, retry.WHOLE_PAGE, message("failure.web_page", name=name_of(task), text=text))
 
 
 def filled_disk(task: Task, fetched: int) -> Fail:

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+import msgspec
 import structlog
 
+from ariacluster.domain.aria2_options import KEEP_PAGE, keeping_page
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
@@ -71,7 +73,7 @@ class Completion:
         """Publish complete downloads. Large files are flushed to disk in the background first, which can take many
         seconds."""
         claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
-        pages = await self._reject_pages(claimed)
+        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_title(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         seeding = {task.id for task in tasks if self._seeds(task)}
         requests = [
@@ -125,18 +127,18 @@ class Completion:
         download = self._aria2.downloads.get(task.id)
         return download is not None and download.seeding
 
-    async def _reject_pages(self, tasks: Sequence[Task]) -> dict[str, Outcome]:
-        """Delete downloads that are web pages instead of the wanted files. Return their failures."""
-        titles = {task.id: one.page for task in tasks if (one := self._aria2.downloads.get(task.id)) and one.page}
-        pages = [task for task in tasks if task.id in titles]
-        failures: dict[str, Outcome] = {}
-        for task, error in zip(pages, await self._aria2.remove_all([task.id for task in pages]), strict=True):
-            if error is None:
-                [error] = await self._storage.discard_all([task.id])
-            if error is None:
-                self._staging.entries.pop(task.id, None)
-            failures[task.id] = error or [got_web_page(task, titles[task.id])]
-        return failures
+    def _page_title(self, task: Task) -> str:
+        """Return the title of the error page that the download seems to be; empty if it may be published."""
+        download = self._aria2.downloads.get(task.id)
+        return download.page if download and task.spec.options.get(KEEP_PAGE) != "true" else ""
+
+    async def _reject_page(self, task: Task) -> list[Command]:
+        """Fail the attempt, but leave its file as the complete download of the task with `keep-page`. If the user sets that
+        option, the file is published like any other; a new attempt without it deletes the file."""
+        kept = content_hash(msgspec.structs.replace(task.spec, options=keeping_page(task.spec.options)))
+        await self._storage.sync(PublishRequest(task.id, task.attempt, task.spec.dir, kept))
+        self._staging.entries[task.id] = StagingFolder(None, content_hash=kept)
+        return _keeping_data(task, got_web_page(task, self._page_title(task)))
 
     def _is_due(self, task: Task) -> bool:
         """Return whether the task can be published now: not within the pause after a failed try."""
@@ -159,8 +161,7 @@ class Completion:
         log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
         if not self._replica.is_assigned_here(task):
             return []
-        started: list[Command] = [Start(task.id, task.attempt)] if task.state is TaskState.QUEUED else []
-        return [*started, attempt_failed(task, IO_ERROR, reason)]
+        return _keeping_data(task, attempt_failed(task, IO_ERROR, reason))
 
     async def report(self, actions: Sequence[ReportCompleted]) -> list[Outcome]:
         return [await outcome_of(self._finish(action)) for action in actions]
@@ -177,6 +178,11 @@ class Completion:
             return [completed_earlier(task, receipt, self._replica.node_id)]
         self._staging.mark_rejected(task.id)
         return []
+
+
+def _keeping_data(task: Task, failure: Command) -> list[Command]:
+    """Return the commands that report a failure. Only a task that has started keeps its staging folder."""
+    return [Start(task.id, task.attempt), failure] if task.state is TaskState.QUEUED else [failure]
 
 
 class CompletionRate(NamedTuple):

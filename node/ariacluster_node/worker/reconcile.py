@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.task import Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
@@ -24,7 +25,10 @@ MAX_DELETIONS = 500
 
 def content_hash(spec: TaskSpec) -> int:
     """Return a hash of the fields that decide which files the same links produce."""
-    request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items())))
+    links = (
+        spec.urls if KEEP_PAGE in spec.options else ()
+    )  # a new link leads to the same file, but not to the same page
+    request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items()), *links))
     return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1  # on the disk, 0 stands for no hash
 
 

@@ -53,7 +53,7 @@ def node(cluster: Cluster) -> Node:
     return cluster.nodes[0]
 
 
-async def submit(node: Node, **body: Any) -> str:
+async def submit(node: Node, /, **body: Any) -> str:
     status, task = await node.post("/tasks", {"force": True, **body})
     assert status == 201, task
     return str(task["id"])

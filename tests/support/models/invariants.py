@@ -322,7 +322,8 @@ class Witness:
             consecutive_failures = before.consecutive_failures + (before.until <= at)  # counted once per hold
             wait = max(command.retry_after, retry.backoff(consecutive_failures, command.jitter, self._policy))
             until = max(before.until, at + min(wait, DAY_MS))
-            self._holds[origin] = Hold(until, consecutive_failures)
+            names_host = '"host":' in command.message or '"proxy":' in command.message
+            self._holds[origin] = Hold(until, consecutive_failures, command.message if names_host else "")
 
     @staticmethod
     def _is_no_change(command: TaskCommand, row: Task | None, at: int) -> bool:

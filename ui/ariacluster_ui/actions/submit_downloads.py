@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 from ariacluster.domain.file_selection import format_ranges
 from ariacluster.domain.task import DEFAULT_PRIORITY
@@ -93,6 +94,7 @@ class AddDialog:
 
 def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
     """Return the options for all new downloads. `InvalidInput` names the field that is wrong."""
+    hosts = str(values.get("trusted_hosts", "")).replace(",", " ").split()
     options: dict[str, Any] = {
         "dir": str(values.get("dir", "")).strip(),
         "node": str(values.get("node", "")).strip() or None,
@@ -105,7 +107,7 @@ def parse_options(values: dict[str, Any], *, force: bool) -> TaskCreate:
         "checksum": str(values.get("checksum", "")).strip() or None,
         "not_before": values.get("not_before") or None,
         "paused": bool(values.get("paused")),
-        "options": parse_limits(values, {}),
+        "options": parse_limits(values, {}) | ({TRUSTED_HOSTS: ",".join(hosts)} if hosts else {}),
         "force": force,
     }
     try:

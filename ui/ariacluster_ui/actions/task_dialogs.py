@@ -1,4 +1,4 @@
-"""Dialogs for actions on one or many downloads: move, copy, share, new link, edit."""
+"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -9,7 +9,8 @@ import segno
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, format_ranges
 from ariacluster.domain.task import PRIORITIES
-from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LiveFile, TaskResource
 from ariacluster.units import DAY, HOUR
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
@@ -49,6 +50,7 @@ class TaskDialogs(TaskActions):
         dialogs = {
             "move": self.move,
             "relink": self.relink,
+            "trust": self.trust,
             "edit": self.edit,
             "share": self.share,
             "copy": self.copy,
@@ -113,6 +115,25 @@ class TaskDialogs(TaskActions):
         ]
         action = t("task.do.relink")
         open_dialog(t("task.relink.title"), t("task.relink.text"), action=action, submit=submit, fields=fields)
+
+    def trust(self, task: TaskResource) -> None:
+        async def submit(values: dict[str, Any]) -> None:
+            if not (hosts := str(values.get("hosts", "")).replace(",", " ").split()):
+                raise InvalidInput("task.trust.missing", field="hosts")
+            user, header = (str(values.get(name, "")).strip() for name in ("user", "headers"))
+            password = str(values.get("password", ""))
+            request = TrustRequest(hosts=hosts, user=user, password=password, headers=[header] if header else [])
+            await self._finish(self._layout.store.client.trust(task.id, request), t("task.done.retry", name=task.name))
+
+        fields = [
+            text_field("hosts", t("task.trust.hosts"), ", ".join(task.hosts_to_trust), help=t("task.trust.help")),
+            text_field("user", t("task.trust.user")),
+            {**text_field("password", t("task.trust.password")), "type": "password"},
+            text_field("headers", t("task.relink.header"), help=t("task.trust.header_help"), placeholder="Cookie: …"),
+        ]
+        servers = sorted({split(url).host for url in task.urls} - {""}) or [task.name]
+        text = t("task.trust.text", servers=servers)
+        open_dialog(t("task.trust.title"), text, action=t("task.do.trust"), submit=submit, fields=fields)
 
     def edit(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:

@@ -35,6 +35,8 @@ ACTIONS: dict[str, Action] = {
     "move": Action("move", form=True),
     "edit": Action("pencil", form=True),
     "relink": Action("link", form=True, bulk=False),
+    "keep": Action("check", bulk=False),
+    "trust": Action("log-in", form=True, bulk=False),
     "cancel": Action("ban", final=True),
     "remove": Action("trash-2", final=True, delayed=True),
     "delete": Action("trash-2", final=True),
@@ -51,7 +53,7 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
     "canceled": ("retry", "remove"),
     "completed": ("share", "copy", "move", "remove", "delete"),
 }
-"""By status, the most common action first."""
+"""By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
 
 
 def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:

@@ -104,7 +104,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         and task.worker_id is not None
         and not task.reason_code.startswith(FILE_REASON_PREFIXES),
         "locations": _locations(task),
-        "needs_link": task.needs_link,
+        "advice": _advice(task),
         "connections": task.connections,
         "attempt": task.attempt,
         "max_attempts": task.max_attempts,
@@ -122,7 +122,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
                 "attempt": failure.attempt,
                 "node": failure.worker_name,
                 "at": round(failure.at.timestamp()),
-                "code": failure.error_code,
+                "code": failure.aria2_code,
                 "text": message_or_text(failure.message_code, failure.message),
             }
             for failure in reversed(task.failures)
@@ -209,6 +209,17 @@ def list_query(view: Mapping[str, Any]) -> dict[str, Any]:
         "offset": (max(1, number) - 1) * PAGE_SIZE,
         "limit": PAGE_SIZE,
     }
+
+
+def _advice(task: TaskResource) -> dict[str, Any] | None:
+    """Return what may repair a failed download: the code of a sentence, and actions with the most likely one first."""
+    if task.login_host:
+        return {"text": "task.advice.trust", "actions": ["trust"]}
+    if task.can_keep:
+        return {"text": "task.advice.keep", "actions": ["relink", "keep"]}
+    if task.needs_link:
+        return {"text": "task.advice.link", "actions": ["relink"]}
+    return {"text": "task.advice.retry", "actions": ["retry"]} if task.status == "failed" else None
 
 
 def _locations(task: TaskResource) -> list[dict[str, str]]:

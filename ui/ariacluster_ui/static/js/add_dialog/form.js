@@ -20,6 +20,7 @@ const DEFAULTS = {
   dir: "",
   priority: "normal",
   headers: "",
+  trusted_hosts: "",
   checksum: "",
   not_before: "",
   paused: false,
@@ -321,6 +322,7 @@ export default {
         <div class="ac-field-pair"><label v-for="name in limits" :key="name" class="ac-field"><span>{{ t('option.' + name) }}</span><input v-model="values[name]" :name="name" :aria-invalid="field === name ? 'true' : null" autocomplete="off"><small>{{ t('option.' + name + '.help') }}</small></label></div>
         <label class="ac-field"><span>{{ t('add.checksum') }}</span><input v-model="values.checksum" name="checksum" :aria-invalid="field === 'checksum' ? 'true' : null" placeholder="sha-256=…" class="ac-mono" autocomplete="off" spellcheck="false"><small>{{ t('add.checksum_help') }}</small></label>
         <label class="ac-field"><span>{{ t('add.headers') }}</span><textarea v-model="values.headers" name="headers" :aria-invalid="field === 'headers' ? 'true' : null" rows="2" class="ac-mono" placeholder="Cookie: …" autocomplete="off" spellcheck="false"></textarea><small>{{ t('add.headers_help') }}</small></label>
+        <label class="ac-field"><span>{{ t('task.trust.hosts') }}</span><input v-model="values.trusted_hosts" name="options.trusted-hosts" :aria-invalid="field === 'options.trusted-hosts' ? 'true' : null" autocomplete="off" autocapitalize="off" spellcheck="false"><small>{{ t('add.trusted_hosts_help') }}</small></label>
       </template>
       <span v-if="rejected.length && added" class="ac-pill ac-tone-ok ac-add-added"><Icon name="check"/>{{ t('add.done', {n: added}) }}</span>
       <div v-if="rejected.length" ref="rejected" class="ac-add-rejected" role="alert"><b>{{ t('add.rejected', {n: rejected.length + unlisted}) }}</b>

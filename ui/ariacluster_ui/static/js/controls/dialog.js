@@ -1,5 +1,5 @@
 // A modal dialog. The browser keeps the focus inside; Escape cancels. On a phone it slides in from below.
-// Fields: {name, type, label, value, help, options, placeholder}; types: text, radio, select, files, checkbox, link.
+// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link.
 import { Icon, copyText, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/torrent_file_picker.js";
 
@@ -67,7 +67,7 @@ export default {
         <label v-else-if="f.type === 'select'" class="ac-field"><span>{{ f.label }}</span>
           <select :name="f.name" v-model="values[f.name]"><option v-for="[value, label] in f.options" :key="value" :value="value">{{ label }}</option></select></label>
         <label v-else class="ac-field"><span>{{ f.label }}</span>
-          <input type="text" :name="f.name" v-model="values[f.name]" :placeholder="f.placeholder" :aria-invalid="errorField === f.name ? 'true' : null" autocomplete="off" spellcheck="false">
+          <input :type="f.type" :name="f.name" v-model="values[f.name]" :placeholder="f.placeholder" :aria-invalid="errorField === f.name ? 'true' : null" autocomplete="off" spellcheck="false">
           <small v-if="f.help">{{ f.help }}</small></label>
       </template>
       <p v-if="error" class="ac-form-error" role="alert"><Icon name="circle-alert"/>{{ error }}</p>

@@ -85,9 +85,9 @@ export default {
     chart() {
       return sparkline(this.speeds.length ? this.speeds : [this.task.speed], 600, 72);
     },
-    // Leave out the action that the error message already offers.
+    // Leave out the actions that the error message already offers.
     otherActions() {
-      return this.task.actions.filter((action) => action !== this.advice?.action);
+      return this.task.actions.filter((action) => !this.task.advice?.actions.includes(action));
     },
     visibleActions() {
       if (this.task.locations.length) return []; // its main action is the download of the files
@@ -181,12 +181,6 @@ export default {
       // In a long list, those that send data come first.
       return all.length > VISIBLE_ROWS ? [...all.filter((row) => row.speed), ...all.filter((row) => !row.speed)] : all;
     },
-    // The action that may fix a failed download.
-    advice() {
-      if (this.task.status !== "failed") return null;
-      if (this.task.needs_link) return { text: t("task.advice.link"), action: "relink" };
-      return { text: t("task.advice.retry"), action: "retry" };
-    },
   },
   methods: {
     t,
@@ -234,12 +228,12 @@ export default {
         <NodeChip v-if="task.node" :id="task.node" link/></span>
     </div>
     <div :class="'ac-bar ac-tone-' + (task.status === 'downloading' ? 'accent' : task.tone)" role="progressbar" :aria-label="t('task.progress')" aria-valuemin="0" aria-valuemax="100" :aria-valuenow="Math.floor(task.percent)"><i :style="{width: task.percent + '%'}"></i></div>
-    <div v-if="advice" class="ac-task-error" role="status"><Icon name="circle-alert"/><div><p>{{ reason }}</p><small>{{ advice.text }}</small></div>
-      <button type="button" class="ac-button ac-primary" @click="run(advice.action)"><Icon :name="icons[advice.action]"/>{{ t('task.do.' + advice.action) }}</button></div>
+    <div v-if="task.advice" class="ac-task-error" role="status"><Icon name="circle-alert"/><div><p>{{ reason }}</p><small>{{ t(task.advice.text) }}</small></div>
+      <button v-for="(action, i) in task.advice.actions" :key="action" type="button" :class="['ac-button', !i && 'ac-primary']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button></div>
     <div v-for="place in task.locations" :key="place.node" class="ac-task-place"><Icon name="folder"/><span><b>{{ nodeName(place.node) }}:</b> <bdi class="ac-mono">{{ place.path }}</bdi> <small v-if="!isOnline(place)">({{ t('files.offline') }})</small></span>
       <button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="copy(place.path)"><Icon name="copy"/></button></div>
     <p v-if="away" class="ac-warning">{{ away }}</p>
-    <p v-else-if="reason && !advice" class="ac-task-reason"><Icon name="info"/><span><b v-if="task.assigned">{{ t('task.chosen_because') }}</b> {{ reason }}</span></p>
+    <p v-else-if="reason && !task.advice" class="ac-task-reason"><Icon name="info"/><span><b v-if="task.assigned">{{ t('task.chosen_because') }}</b> {{ reason }}</span></p>
     <template v-if="task.status === 'downloading' && task.speed >= 1"><h2>{{ t('task.speed') }} <small>{{ t('task.speed_span', {time: duration(speeds.length || 1)}) }}</small></h2>
       <svg class="ac-task-chart" viewBox="0 0 600 72" preserveAspectRatio="none" aria-hidden="true"><path :d="chart.area"/><path :d="chart.line"/></svg></template>
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
