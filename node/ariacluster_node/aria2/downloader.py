@@ -19,7 +19,7 @@ from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
-from ariacluster_node.aria2.linked_documents import Fault, check_completed, continue_magnet
+from ariacluster_node.aria2.linked_documents import Fault, check_completed, continue_magnet, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
@@ -48,6 +48,8 @@ _ENDED = ("complete", "error", "removed")
 
 _OK = "OK"
 """aria2's response when it has removed a result."""
+
+_NOTHING_SELECTED = "engine.nothing_selected"
 
 _REMOVE_TIMEOUT_S = 10.0
 """aria2 removes a download within milliseconds, or as soon as its buffers are written."""
@@ -180,10 +182,7 @@ class Aria2Downloader:
         if not isinstance(first := prepared[0], GatewayJob):
             return [first]
         if job.document.kind == "metalink":
-            return [
-                await rpc.upload("aria2.addMetalink", first.data, first.options)
-                or Refused(1, "engine.nothing_selected")
-            ]
+            return [await rpc.upload("aria2.addMetalink", first.data, first.options) or Refused(1, _NOTHING_SELECTED)]
         seeds = [
             Call("aria2.changeUri", (job.gid, number, [], [uri], 0)) for number, uri in first.padding_seeds.items()
         ]
@@ -333,7 +332,8 @@ class Aria2Downloader:
             raise refusal
         if refusal is None:
             return Download(gid=job.gid, status="waiting")
-        return replace(ended, status="error", error_code=BAD_TORRENT, error_kind=None, error_message=refusal.message)
+        code, reason = fault_of_empty(job) if _NOTHING_SELECTED in refusal.message else (BAD_TORRENT, refusal.message)
+        return replace(ended, status="error", error_code=code, error_kind=None, error_message=reason)
 
     async def detail(self, gid: str) -> Detail | None:
         if (running := self._running.get(gid)) is None:

@@ -98,7 +98,12 @@ def _check(job: Aria2Job) -> Fault | Aria2Job | None:
     # The control file of a torrent stays when there was nothing to select.
     if any(not (selection and name.endswith(SUFFIX)) for name in _file_names(job.folder)):
         return None
-    if selection:
+    return fault_of_empty(job)
+
+
+def fault_of_empty(job: Aria2Job) -> Fault:
+    """Return why a job has no file to download."""
+    if selection := job.options.get(SELECT_FILE):
         return Fault(BAD_OPTION, message("failure.no_such_file", option=SELECT_FILE, number=selection))
     if job.document and job.document.kind == "torrent":
         return Fault(BAD_TORRENT, "failure.empty_torrent")

@@ -72,7 +72,7 @@ __all__ = ["Witness", "check", "derived", "servers"]
 
 AGE_MS = 30 * 60 * 1000
 HOUR_MS = 60 * 60 * 1000
-USELESS = {8, 10, 32}
+USELESS = {8, 10, 32, 104, 108}
 """aria2 codes that make the partial data unusable."""
 
 EDGES = {(source, move.target) for move in TRANSITIONS.values() for source in move.sources}

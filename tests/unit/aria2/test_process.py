@@ -49,14 +49,14 @@ async def running(
     data.mkdir(exist_ok=True)
     program = await locate(environ={"PATH": path})
     settings = Aria2Flags(dht=False, lpd=False, **limits)
-    downloader = Aria2Downloader(
-        data, Network(Resolver().addresses, allow_local=True), flags=settings, aria2c=program.path, timings=timings
-    )
+    network = Network(Resolver().addresses, allow_local=True)
+    downloader = Aria2Downloader(data, network, flags=settings, aria2c=program.path, timings=timings)
     await downloader.start()
     try:
         yield downloader
     finally:
         await downloader.stop()
+        await network.close()
 
 
 @pytest.fixture(params=list(BINARIES.values()), ids=list(BINARIES))
@@ -373,21 +373,26 @@ async def test_removing_a_download_removes_its_children(path: str, tmp_path: Pat
         assert await downloader.poll() == {}
         assert await downloader._listed(downloader._supervisor.rpc) == []
         origin.throttle("/bytes/9000000/0", None)
+        for partial_file in folder.glob("0.bin*"):  # its version is recorded only for the Metalink
+            partial_file.unlink()
         await add(downloader, Job(gid=A, urls=(origin.url("/bytes/9000000/0"),), folder=folder, out="0.bin"))
         assert (await ended(downloader, A)).total == 9_000_000
 
 
-async def test_orphaned_children_can_be_removed(downloader: Aria2Downloader, origin: Origin, folder: Path) -> None:
-    slow = origin.url("/bytes/9000000/x", rate=10_000)
-    await add(downloader, Job(gid=A, urls=(metalink(origin, ("a.bin", slow), ("b.bin", slow)),), folder=folder))
+async def test_orphaned_children_can_be_removed(downloader: Aria2Downloader, folder: Path, tmp_path: Path) -> None:
+    (content := tmp_path / "content").mkdir()
+    (content / "a").write_bytes(bytes(9_000_000))
 
     async def begun() -> bool:
-        return (await downloader.poll())[A].total >= 18_000_000
+        return (await downloader.poll())[A].total == 9_000_000
 
-    await until(begun, "the files are under way")
-    await downloader._supervisor.rpc.call("aria2.removeDownloadResult", A)
-    assert {gid: download.status for gid, download in (await downloader.poll()).items()} == {A: "active"}
-    await remove(downloader, A)
+    async with torrent.swarm(content / "a", tmp_path / "swarm") as swarm:
+        job = Job(gid=A, urls=(swarm.torrent.magnet,), folder=folder, options={"max-download-limit": "10000"})
+        await add(downloader, job)
+        await until(begun, "the torrent is under way", timeout=30)
+        await downloader._supervisor.rpc.call("aria2.removeDownloadResult", A)
+        assert {gid: download.status for gid, download in (await downloader.poll()).items()} == {A: "active"}
+        await remove(downloader, A)
     assert await downloader._listed(downloader._supervisor.rpc) == []
 
 
