@@ -99,8 +99,13 @@ def _valid_lines(head: bytes) -> Iterator[bytes]:
     """Yield the status line and the well-formed fields, each once. Chunks take precedence over a length (RFC 9112, 6.3)."""
     status, *lines = _FOLD.sub(b" ", head).split(b"\n")
     fields = dict.fromkeys((found[1].lower(), found[2]) for line in lines if (found := _FIELD.fullmatch(line)))
-    is_chunked = any(name == b"transfer-encoding" and b"chunked" in value.lower() for name, value in fields)
-    yield status.rstrip(b"\r")
+    codings = b",".join(value for name, value in fields if name == b"transfer-encoding").lower()
+    is_chunked, is_compressed = (
+        b"chunked" in codings,
+        any(name in codings for name in (b"gzip", b"deflate", b"compress")),
+    )
+    # Nothing would decode the file. The parser refuses a response without a status.
+    yield b"-" if is_compressed else status.rstrip(b"\r")
     for name, value in fields:
         if name == b"www-authenticate" and (digest := _DIGEST.search(value)):
             yield name + b": " + digest[1]  # aiohttp reads only the first challenge

@@ -3,16 +3,18 @@
 import asyncio
 import contextlib
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
 
+from ariacluster.domain.file_names import name_from_header
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
-from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.gateway.session import Response, Session, name_of_server
 from ariacluster_node.gateway.versions import version_of
 from ariacluster_node.state.origin_servers import origins_of
 from ariacluster_node.system.clock import Clock
@@ -21,6 +23,11 @@ log = structlog.get_logger()
 
 ANSWER_TIMEOUT_S = 5.0
 """Seconds for a whole probe, including redirects."""
+
+MAX_PER_SERVER = 4
+"""Concurrent probes. A thousand links to one server must not look like an attack."""
+
+DOCUMENT_TYPES = ("application/x-bittorrent", "application/metalink4+xml", "application/metalink+xml")
 
 TRY_GET = frozenset({403, 404, 405, 501})
 """Statuses that some servers return for HEAD although GET would work."""
@@ -49,20 +56,25 @@ class HttpOriginProbe:
     def __init__(self, network: Network, clock: Clock) -> None:
         self._network = network
         self._clock = clock
+        self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
         if link is None or not is_one_file(spec) or (spec.out or "").lower().endswith(DOCUMENTS):
             return None
         session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
+        slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(ANSWER_TIMEOUT_S), slots:
                 response = await _ask(session, link)
                 response.close()
         except (GatewayError, TimeoutError) as error:
             log.debug("origin check failed", servers=origins_of(spec), reason=type(error).__name__)
             return None
         version = version_of(response.headers, response.extent.size, "", self._clock.now())
+        name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
+        if version.media_type in DOCUMENT_TYPES or (name or split(response.url).path).lower().endswith(DOCUMENTS):
+            return None  # its size and version are not those of the files that it lists
         return Probe(size=0 if version.encoding else version.size, validator=version.validator)
 
     async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.url_parser import Url, decoded, split
 from ariacluster.messages import message
-from ariacluster.protocol.allowed_networks import contains
+from ariacluster.protocol.allowed_networks import contains, ip_of
 
 SOCKS_PORT = 1080
 
@@ -83,4 +83,4 @@ def _covers(entry: str, target: Url) -> bool:
     with contextlib.suppress(ValueError):
         return contains([ipaddress.ip_network(entry.strip("[]"), strict=False)], host)
     domain = entry.removesuffix(f":{target.port}").removeprefix("*.").strip(".")
-    return domain in ("*", host) or host.endswith(f".{domain}")
+    return domain in ("*", host) or (host.endswith(f".{domain}") and not ip_of(host))

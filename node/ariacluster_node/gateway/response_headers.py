@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import NamedTuple
@@ -85,6 +86,7 @@ def parse_date(text: str) -> int:
 @lru_cache(maxsize=16)  # all responses of one second have the same date
 def _parse_date(text: str) -> int:
     try:
-        return round(parsedate_to_datetime(text).timestamp() * 1000)
+        date = parsedate_to_datetime(text)
+        return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)  # one form has no zone (section 5.6.7)
     except (ValueError, TypeError, OverflowError, IndexError):
         return 0
