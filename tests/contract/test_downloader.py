@@ -500,6 +500,8 @@ async def test_one_connection_fills_the_gaps_that_several_have_left(aria2: str, 
         await add(real.downloader, job)
         await seen(real.downloader, A, lambda now: now.connections == 8 and now.completed > 500_000, "under way")
         await add(real.downloader, msgspec.structs.replace(job, urls=(origin.url(path, etag=""),)))
+        # With its small send buffer, the origin waits for delayed ACKs and sends only 2 MB/s on one connection.
+        await seen(real.downloader, A, lambda now: now.completed > 10_000_000, "half done")
         await in_status(real.downloader, A, "complete")
         assert hashlib.sha256((job.folder / "x").read_bytes()).hexdigest() == origin.sha256(path)
 

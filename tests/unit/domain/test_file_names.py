@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.file_names import fit, name_from_header, numbered, to_file_name
+from ariacluster.domain.file_names import fit, name_after_redirect, name_from_header, numbered, to_file_name
 
 
 @pytest.mark.parametrize(
@@ -107,3 +107,20 @@ def test_number_stands_before_the_whole_extension(name: str) -> None:
 
 def test_numbered_name_fits_despite_a_long_extension() -> None:
     assert numbered("a." + "b" * 253, 1) == "a." + "b" * 251 + ".1"
+
+
+@pytest.mark.parametrize(
+    ("in_link", "in_target", "name"),
+    [
+        ("1.2.3", "app-1.2.3.zip", "app-1.2.3.zip"),
+        ("download.html", "app.zip", "app.zip"),
+        ("get.ashx", "table.csv", "table.csv"),
+        ("model.ckpt", "9e3510c29e3510c2.bin", "model.ckpt"),
+        ("notes.txt", "9e3510c29e3510c2.bin", "notes.txt"),
+        ("app.zip", "blob.bin", "app.zip"),
+        ("latest", "get.php?name=a.zip", "latest"),
+        ("", "a%20b%2F..%2Fc", "c"),
+    ],
+)
+def test_redirect_keeps_the_name_that_describes_the_file(in_link: str, in_target: str, name: str) -> None:
+    assert name_after_redirect(f"http://a/{in_link}", f"http://b/{in_target}") == name

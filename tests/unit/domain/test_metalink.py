@@ -5,7 +5,7 @@ import tracemalloc
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink
+from ariacluster.domain.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink, with_links
 from ariacluster_node.aria2.document_file import file_of
 
 HASH = "ab" * 32
@@ -161,3 +161,22 @@ def test_tiny_pieces_of_a_large_file_are_refused(size: str, length: str) -> None
 
 def test_name_that_no_system_can_open_is_refused() -> None:
     assert "4,096 characters" in refused(v4(f'<file name="{"a/" * 200_000}b"><url>http://a.example/</url></file>'))
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        f'<metalink xmlns="{V4}">[<file name="NAME"><url> http://a/?b&amp;c </url><url>ftp://a/</url>'
+        '<metaurl mediatype="torrent">http://a/t</metaurl></file>]</metalink>',
+        f'<metalink version="3.0" xmlns="{V3}"><files>[<file name="NAME"><resources><url>http://a/?b&amp;c</url>'
+        '<url>ftp://a/</url><url type="bittorrent">http://a/t</url></resources></file>]</files></metalink>',
+    ],
+    ids=["4", "3"],
+)
+def test_each_file_gets_its_own_links(template: str) -> None:
+    start, file, end = template.replace("]", "[").split("[")
+    data = (start + file.replace("NAME", "x") + file.replace("NAME", "y") + end).encode()
+    changed = with_links(data, lambda one: {"http://a/?b&c": f"http://{one.name}/", "http://a/t": "http://t/"})
+    assert [(one.name, one.urls, one.documents) for one in read_metalink(changed).files] == [
+        (name, (f"http://{name}/", "ftp://a/"), ("http://t/",)) for name in "xy"
+    ]

@@ -7,7 +7,7 @@ from typing import TypeAlias
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent
+from ariacluster.domain.torrent import MAX_DEPTH, MAX_VALUES, Bencode, TorrentFile, read_torrent, with_links
 from tests.support.servers.torrent import Bencodable, bencode, make_hybrid, make_torrent
 
 Loose: TypeAlias = "Bencodable | None"
@@ -212,3 +212,19 @@ def test_each_folder_counts_once_against_the_limit() -> None:
 
     assert len(read_torrent(with_paths("d/" * 90 + "{}/file")).files) == 1_000
     assert "50,000 folders" in refused(with_paths("{}/" + "d/" * 90 + "file"))
+
+
+@pytest.mark.parametrize(("seeds", "changed"), [(" s ", b"S"), (["s", "t"], [b"S", b"T"]), (["s", 5], [b"S", b""])])
+def test_other_links_keep_the_info_hash(seeds: Bencodable, changed: object) -> None:
+    unsorted_info = b"d4:name1:a6:lengthi4e12:piece lengthi4e6:pieces20:%be" % (b"x" * 20)
+    top: dict[str, Bencodable] = {
+        "announce": "a",
+        "announce-list": [["a", "b"], ["c"]],
+        "comment": "d",
+        "url-list": seeds,
+    }
+    data = bencode(top)[:-1] + b"4:info%be" % unsorted_info
+    result = with_links(data, str.upper)
+    found = Bencode(result).read()
+    assert isinstance(found, dict) and unsorted_info in result
+    assert [found[key.encode()] for key in top] == [b"A", [[b"A", b"B"], [b"C"]], b"d", changed]

@@ -395,3 +395,21 @@ async def test_disk_error_is_reported(folders: LocalDownloadStorage, monkeypatch
         with pytest.raises(Unavailable, match="No space left"):
             await folders.finish_receiving(A, PAIR)
     assert list((await folders.open(A, discard_existing=False)).iterdir()) == []
+
+
+async def test_version_record_moves_with_the_partial_file(folders: LocalDownloadStorage, tmp_path: Path) -> None:
+    data = await folders.open(A, discard_existing=True)
+    (data / partial_downloads.VERSIONS).write_bytes(b"versions")
+    assert await folders.describe_partial(A) is None, "alone, it is nothing to resume"
+    (data / "x").write_bytes(b"d" * 2 * MIB)
+    (data / "x.aria2").write_bytes(CONTROL)
+    partial = await folders.describe_partial(A)
+    assert partial
+    target = LocalDownloadStorage(tmp_path / "target", NODE)
+    await target.begin_receiving(A, partial)
+    for file in partial.files:
+        await target.write(A, file, 0, (data / file.path).read_bytes())
+    await target.finish_receiving(A, partial)
+    received = await target.open(A, discard_existing=False)
+    assert (received / partial_downloads.VERSIONS).read_bytes() == b"versions"
+    assert partial_downloads.resumable_name(received) == "x"

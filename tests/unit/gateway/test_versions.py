@@ -1,0 +1,102 @@
+"""Validators, the comparison of versions, and their record."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from ariacluster_node.gateway.response_headers import parse_date
+from ariacluster_node.gateway.version_record import VersionRecord
+from ariacluster_node.gateway.versions import Verdict, Version, compare, match, version_of
+from ariacluster_node.storage.partial_downloads import VERSIONS
+
+OLD, NEW = "Wed, 21 Oct 2015 07:28:00 GMT", "Thu, 22 Oct 2015 07:28:00 GMT"
+JUST_NOW, NOW, LATER = (f"Fri, 23 Oct 2015 07:28:0{second} GMT" for second in (0, 1, 2))
+SAME, CHANGED, CHECK_HEAD, CHECK_DATE = Verdict.SAME, Verdict.CHANGED, Verdict.CHECK_HEAD, Verdict.CHECK_DATE
+
+
+def version(etag: str = "", modified: str = "", size: int = 5, head: str = "") -> Version:
+    return version_of({"ETag": etag, "Last-Modified": modified}, size, head, parse_date(NOW))
+
+
+@pytest.mark.parametrize(
+    ("etag", "modified", "validator"),
+    [
+        ('"a"', OLD, f'etag:"a" date:{OLD}'),
+        ("", JUST_NOW, ""),
+        ('W/"a"', OLD, f"date:{OLD}"),
+        ('W/"a"', "", ""),
+        ("a", "", ""),
+        (f'"{"a" * 500}"', OLD, f"date:{OLD}"),
+        ('"\xe4\udcff"', "yesterday", ""),
+    ],
+    ids=lambda value: ascii(value)[:20],
+)
+def test_only_strong_validators_are_stored(etag: str, modified: str, validator: str) -> None:
+    assert version(etag, modified).validator == validator
+
+
+def test_age_of_a_date_is_measured_by_the_servers_clock() -> None:
+    assert version_of({"Date": OLD, "Last-Modified": OLD}, 5, "", parse_date(NOW)).validator == ""
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "verdict"),
+    [
+        (version(), version(), SAME),
+        (version(), version('"a"', OLD), SAME),
+        (version('"a"'), version('"a"', size=0), SAME),
+        (version('"a"'), version('"a"', size=6), CHANGED),
+        (version('"a"', head="1"), version('"a"', head="2"), CHANGED),
+        (version('"a"', head="1"), version('"a"'), SAME),
+        (version('"a"'), version('"b"'), CHANGED),
+        (version('"a"', OLD), version('"b"', OLD), CHECK_HEAD),
+        (version('"a"', OLD), version('"b"', OLD, size=6), CHANGED),
+        (version('"a"', JUST_NOW), version('"b"', JUST_NOW), CHANGED),
+        (version('"a"', OLD), version('"a"', NEW), CHECK_HEAD),
+        (version('"a"', JUST_NOW), version('"a"', NOW), SAME),
+        (version('"a"', OLD), version('"b"', NEW), CHANGED),
+        (version("", OLD), version("", NEW), CHANGED),
+        (version("", OLD), version("", NOW), CHANGED),
+        (version("", JUST_NOW), version("", NOW), CHECK_DATE),
+        (version('"a"', OLD), version("", OLD), SAME),
+        (version('"a b:c"'), version('"a b:c"', OLD), SAME),
+        (version('W/"1"'), version('W/"2"'), CHANGED),
+        (version("1"), version("2"), CHANGED),
+        (version('W/"1"'), version('"1"'), SAME),
+        (version('W/"1"', OLD), version('W/"1"', NEW), CHANGED),
+        (version("a" * 500 + "1"), version("a" * 500 + "2"), CHANGED),
+    ],
+)
+def test_verdict_in_either_order(one: Version, other: Version, verdict: Verdict) -> None:
+    assert (compare(one, other), compare(other, one)) == (verdict, verdict)
+
+
+def test_first_date_after_the_start_of_the_download_is_checked() -> None:
+    assert compare(version(), version("", LATER)) is CHECK_DATE
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "matches"),
+    [
+        (version(), version(), False),
+        (version('"a"', OLD), version('"a"', NEW), True),
+        (version('"a"', OLD), version('"b"', OLD), False),
+        (version('"a"', OLD), version("", OLD), True),
+        (version('"a"'), version("", OLD), False),
+    ],
+)
+def test_finished_file_is_reused_only_with_proof(one: Version, other: Version, matches: bool) -> None:
+    assert match(one.validator, other.validator) is match(other.validator, one.validator) is matches
+
+
+async def test_last_whole_line_of_the_record_counts(tmp_path: Path) -> None:
+    record = VersionRecord(tmp_path)
+    (tmp_path / "x.aria2").touch()
+    await record.save("x", {"link": version('"1"')})
+    await record.save("y", {"link": version('"2"')})
+    (tmp_path / VERSIONS).write_bytes((tmp_path / VERSIONS).read_bytes()[:-5] + b"\xff")
+    await record.save("x", {"link": version('"3"')})
+    await asyncio.to_thread(record.load)
+    assert record.versions == {"x": {"link": version('"3"')}}
+    assert "x" in record.partial_files
