@@ -28,10 +28,14 @@ _TEXT_EXTENSIONS = frozenset(
 )  # fmt: skip
 """Such a file may well be one line of text, and scripts label all that they send as HTML."""
 
-_HTML = re.compile(
-    rb"(?:\xef\xbb\xbf)?\s*(?:<\?xml[^>]*>\s*)?(?:<!--.*?-->\s*)*+<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style|table)\b",
-    re.I | re.S,
+_TAG = (
+    rb"<(?:!doctype\s+html|html|head|body|script|meta|title|h[1-3]|a|b|div|p|br|center|font|form|iframe|link|span|style"
+    rb"|table)\b"
 )
+_HTML = re.compile(rb"(?:\xef\xbb\xbf)?\s*(?:<\?xml[^>]*>\s*)?(?:<!--.*?-->\s*)*+" + _TAG, re.I | re.S)
+
+_SOME_HTML = re.compile(rb"\A\s*+(?:<!--|\Z)|" + _TAG, re.I)
+"""Enough if the server calls it HTML, except for subtitles, XML and other text that may have the same tags."""
 
 _API_ERROR = re.compile(rb'\s*(?:\{[^{]*?"(?:errors?|errno|message|msg|detail)"\s*:|(?:<\?xml[^>]*>\s*)?<Error>)')
 """The start of an error message in JSON, or in the XML of S3-compatible servers."""
@@ -54,7 +58,7 @@ def is_page(
 
     Sizes in bytes, 0 if unknown. `is_named`: the name is the one in the response, so the server knows what it sends.
     """
-    head, extension = head[:MESSAGE_BYTES], extension_of(name)
+    head, extension = _as_utf8(head, media_type)[:MESSAGE_BYTES], extension_of(name)
     if not head or _FILE_CONTENT.search(head):
         return False
     if extension in ("xls", "doc") and _OFFICE_EXPORT.search(head) and expected_size in (0, size):
@@ -67,7 +71,8 @@ def is_page(
         return False
     is_message = 0 < size <= MESSAGE_BYTES and extension not in _TEXT_EXTENSIONS
     if media_type in HTML:
-        return has_tags or is_message
+        may_have_tags = extension in _TEXT_EXTENSIONS or head.startswith(b"<?xml")
+        return has_tags or is_message or (not may_have_tags and bool(_SOME_HTML.search(head)))
     return is_message and is_error and media_type in OTHER_TEXT
 
 
@@ -89,8 +94,14 @@ def replaces(name: str, expected_size: int, media_type: str, size: int, *, redir
 
 def summary_of(head: bytes, media_type: str) -> str:
     """Return the title or the first sentence of a page; its media type if it has no text."""
+    head = _as_utf8(head, media_type)
     page = "" if _FILE_CONTENT.search(head) else head.decode(errors="replace")
     text = found[1] if (found := _TITLE.search(page)) and found[1].strip() else _MARKUP.sub(" ", page)
     words = " ".join(html.unescape(text).split())
     sentence = "".join(filter(str.isprintable, _SENTENCE_END.split(words, 1)[0][:MAX_TEXT_CHARS]))
     return sentence or media_type or "…"
+
+
+def _as_utf8(head: bytes, media_type: str) -> bytes:
+    is_wide = media_type in HTML and head.startswith((b"\xff\xfe<\0", b"\xfe\xff\0<"))
+    return head.decode("utf-16", errors="replace").encode() if is_wide else head

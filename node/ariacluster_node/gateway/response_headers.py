@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from datetime import UTC
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import NamedTuple
@@ -68,7 +68,8 @@ def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
     # The newer drafts list several limits, each with its parameters. The older ones have the parameters of one.
     limits = field.split(",") if ";" in field else [field]
     for prefix in ("RateLimit", "X-RateLimit", "X-Rate-Limit"):
-        limits.append(f"r={headers.get(f'{prefix}-Remaining', '')};t={headers.get(f'{prefix}-Reset', '')}")
+        text = headers.get(f"{prefix}-Reset", "")
+        limits.append(f"r={headers.get(f'{prefix}-Remaining', '')};t={parse_date(text) or text}")
     resets = [
         int(reset[1])
         for limit in limits
@@ -79,14 +80,14 @@ def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
 
 
 def parse_date(text: str) -> int:
-    """Return an HTTP date in ms since the epoch; 0 if it is invalid."""
+    """Return an HTTP date, or one in ISO 8601, in ms since the epoch; 0 if it is invalid."""
     return _parse_date(text.strip()) if 0 < len(text) <= 64 and text.isascii() and text.isprintable() else 0
 
 
 @lru_cache(maxsize=16)  # all responses of one second have the same date
 def _parse_date(text: str) -> int:
     try:
-        date = parsedate_to_datetime(text)
+        date = datetime.fromisoformat(text) if text[4:5] == "-" else parsedate_to_datetime(text)
         return round(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)  # one form has no zone (section 5.6.7)
     except (ValueError, TypeError, OverflowError, IndexError):
         return 0

@@ -267,7 +267,11 @@ class Session:
             client = self.network.pool(route.reach)
             if proxy:
                 proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
-                proxy_url = proxy_url.with_user(proxy.user).with_password(proxy.password) if proxy.user else proxy_url
+                # aiohttp encodes them as Latin-1, but proxies expect the bytes of UTF-8, which curl sends.
+                user, password = (
+                    text.encode(errors="replace").decode("latin-1") for text in (proxy.user, proxy.password)
+                )
+                proxy_url = proxy_url.with_user(user).with_password(password) if user else proxy_url
         has_tls = url.scheme == "https" or (proxy is not None and proxy.scheme == "https")
         return await client.request(
             method,

@@ -4,6 +4,7 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from email.utils import formatdate
 from typing import NamedTuple
 
 from tests.integration.gateway.downloading import (
@@ -111,6 +112,8 @@ async def test_rate_limit_headers_are_obeyed_like_retry_after(node: Node) -> Non
         "Unix time": Response(429, {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": str(reset)}),
         "Unix time in ms": Response(429, {"X-RateLimit-Reset": f"{reset}000"}),
         "Unix time with a fraction": Response(429, {"X-Rate-Limit-Reset": f"{reset}.25"}),
+        "HTTP date": Response(429, {"RateLimit-Reset": formatdate(reset, usegmt=True)}),
+        "ISO 8601": Response(429, {"X-RateLimit-Reset": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(reset))}),
         "403 as on GitHub": Response(403, {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": str(reset)}),
     }
     await check_all(check, cases)
