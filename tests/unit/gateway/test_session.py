@@ -4,6 +4,7 @@ import asyncio
 import base64
 import gzip
 import socket
+import ssl
 import struct
 from contextlib import closing
 
@@ -12,6 +13,7 @@ import pytest
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.lenient_http import _ResponseFilter
 from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.gateway.session import MAX_REDIRECTS, Session
 from ariacluster_node.state import retry
 from tests.support.fakes.clock import FakeClock
@@ -205,3 +207,9 @@ async def test_bytes_before_a_break_arrive(network: Network, rest: bytes, resets
             assert await anext(blocks) == b"body"
             with pytest.raises(GatewayError):
                 await anext(blocks)
+
+
+@pytest.mark.parametrize("checks", [True, False])
+async def test_certificate_check_follows_the_node_setting(checks: bool) -> None:
+    context = await Network(Resolver().addresses, check_certificate=checks).tls_context()
+    assert (context.check_hostname, context.verify_mode == ssl.CERT_REQUIRED) == (checks, checks)

@@ -1,0 +1,62 @@
+"""The name of a file, and the comparison of a range with the first response."""
+
+from pathlib import Path
+
+import pytest
+
+from ariacluster_node.gateway import remote_file
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
+from ariacluster_node.gateway.version_record import VersionRecord
+from ariacluster_node.state.retry import CANNOT_RESUME, RANGE_MISMATCH
+from tests.support.servers.scripted import file, scripted
+from tests.unit.gateway.test_response_headers import parsed
+from tests.unit.gateway.test_session import session
+
+BODY = bytes(2000)
+
+
+async def opened(network: Network, link: str, folder: Path) -> RemoteFile:
+    remote = RemoteFile(session(network, link), VersionRecord(folder), [link], FileSpec())
+    (await remote.open(remote.mirrors[0], ByteRange())).close()
+    return remote
+
+
+@pytest.mark.parametrize(
+    ("first", "part", "code"),
+    [
+        ('ETag: W/"1"', 'ETag: W/"2"', RANGE_MISMATCH),
+        ("ETag: 1", "ETag: 2", RANGE_MISMATCH),
+        ('ETag: W/"1"', 'ETag: "1"', 0),
+        ("Content-Type: video/mp4", "Content-Type: application/json", CANNOT_RESUME),
+        ("Content-Type: video/mp4", "Content-Type: application/octet-stream", 0),
+        ("Content-Type: text/plain", "Content-Type: text/plain; charset=utf-8", 0),
+        ("Content-Type: text/html\nContent-Disposition: attachment", "Content-Type: text/html", 0),
+        ("X: 1", "Content-Encoding: gzip", CANNOT_RESUME),
+        ("X: 1", "Content-Encoding: identity", 0),
+    ],
+)
+async def test_range_is_compared_with_the_first_response(
+    network: Network, tmp_path: Path, first: str, part: str, code: int
+) -> None:
+    headers, found = parsed(first.splitlines()), 0
+    async with scripted(lambda asked: file(asked, BODY, headers)) as server:
+        remote = await opened(network, f"{server.url}/f", tmp_path)
+        headers = parsed([part])
+        try:
+            (await remote.open(remote.mirrors[0], ByteRange(5))).close()
+        except GatewayError as error:
+            found = error.code
+    assert found == code
+
+
+@pytest.mark.parametrize(("accepts", "name"), [(True, "a: b?.mkv"), (False, "a_ b_.mkv")])
+async def test_name_that_the_disk_refuses_is_replaced(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, accepts: bool, name: str
+) -> None:
+    monkeypatch.setattr(remote_file, "accepts_file", lambda *_: accepts)
+    headers = {"Content-Disposition": 'attachment; filename="a: b?.mkv"'}
+    async with scripted(lambda asked: file(asked, BODY, headers)) as server:
+        remote = await opened(network, f"{server.url}/get", tmp_path)
+    assert remote.name == remote.final_name == name
