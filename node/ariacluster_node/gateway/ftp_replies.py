@@ -78,7 +78,7 @@ def error_of(
         return None
     lines = re.sub(rb"(?m)^[0-9]{3}[ -]", b"", reply.data)
     # The server may repeat the argument: a password, or a file name with one of the words below.
-    words = re.sub(rb"(?<!\w)%b(?!\w)" % re.escape(argument), b"***", lines) if argument else lines
+    words = _masked(lines, argument) if argument else lines
     meaning = words.decode(errors="replace")
     is_login = verb in (b"", b"USER", b"PASS")
     if is_login and (has_served or _BUSY.search(meaning)):
@@ -96,3 +96,9 @@ def error_of(
     text = " ".join((words if verb == b"PASS" else lines).decode(errors="replace").split())
     text = "".join(filter(str.isprintable, text[:MAX_TEXT_CHARS]))
     return GatewayError(code, message("failure.ftp_reply", host=host, reply=f"{reply.code} {text}", error=reason))
+
+
+def _masked(text: bytes, phrase: bytes) -> bytes:
+    """Replace the phrase by asterisks, unless it is only part of a word."""
+    text, phrase = (re.sub(rb"\w+", b"\0\\g<0>\0", one) for one in (text, phrase))
+    return text.replace(phrase, b"***").replace(b"\0", b"")
