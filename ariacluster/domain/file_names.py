@@ -96,10 +96,17 @@ def name_from_header(header: bytes) -> str:
 
 def name_after_redirect(link: str, target: str) -> str:
     """Choose between the name in a link and the one in the address that it redirects to, which is often only a hash."""
-    name, other = (to_file_name(decoded(split(url).path.rpartition("/")[2])) for url in (link, target))
+    name = _name_in(link)
+    if target == link:
+        return name
+    other = _name_in(target)
     if is_binary(other) and not is_binary(name) and not _HASH.search(other):
         return other  # the link ends in a version number or the name of a page
     return other if not name or (_has_type(other) and not _has_type(name)) else name
+
+
+def _name_in(url: str) -> str:
+    return to_file_name(decoded(split(url).path.rpartition("/")[2]))
 
 
 def _has_type(name: str) -> bool:

@@ -61,21 +61,22 @@ class _ResponseFilter(asyncio.Protocol):
     def __init__(self, parser: asyncio.Protocol) -> None:
         self.response: Callable[[], LenientResponse | None] = lambda: None
         self._parser = parser
-        self._head: bytearray | None = bytearray()
+        self._head: bytes | None = b""
 
     def data_received(self, data: bytes) -> None:
         while self._head is not None and data:
             # Only the new bytes are searched, and the two before them: a server may send one at a time.
             searched = max(0, len(self._head) - 2)
-            self._head += data
-            if end := _END_OF_HEAD.search(self._head, searched):
-                head, data = bytes(self._head[: end.start()]).lstrip(), bytes(self._head[end.end() :])
-                self._head = bytearray() if _INTERIM.match(head) else None
+            received = self._head + data if self._head else data
+            if end := _END_OF_HEAD.search(received, searched):
+                head, data = received[: end.start()].lstrip(), received[end.end() :]
+                self._head = b"" if _INTERIM.match(head) else None
                 if self._head is None:
                     data = b"\r\n".join([*_valid_lines(head), b"", data])
-            elif len(self._head) > MAX_HEAD_BYTES or not b"HTTP/".startswith(bytes(self._head[:9]).lstrip()[:5]):
-                data, self._head = bytes(self._head), None  # the parser reports it
+            elif len(received) > MAX_HEAD_BYTES or not b"HTTP/".startswith(received[:9].lstrip()[:5]):
+                data, self._head = received, None  # the parser reports it
             else:
+                self._head = received
                 return
         if data:
             self._parser.data_received(data)

@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -81,7 +81,7 @@ class FileSpec(NamedTuple):
     key: str = ""
 
 
-@dataclass(slots=True)
+@dataclass
 class Mirror:
     """A link to the file, and what its server has shown so far."""
 
@@ -100,7 +100,7 @@ class Mirror:
     not_before: float = 0.0
     """Loop time until which the server has asked not to be contacted."""
 
-    @property
+    @cached_property
     def key(self) -> str:
         """Identifies the link in the version record, also if it gets a new token."""
         return hashlib.blake2b(public_link(self.link).encode(errors="replace"), digest_size=8).hexdigest()
@@ -220,7 +220,8 @@ class RemoteFile:
 
     async def _check(self, mirror: Mirror, response: Response) -> None:
         """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
-        disposition = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
+        header = response.headers.get("Content-Disposition", "")
+        disposition = header and name_from_header(header.encode(errors="surrogateescape"))
         if self._versions is None:
             await self._choose_name(mirror, response, disposition)
         assert self._versions is not None

@@ -175,9 +175,10 @@ async def _send(reply: Reply, writer: asyncio.StreamWriter) -> None:
     """Send a response. It has a length whenever that is known, because aria2 doesn't check the range of a chunked one."""
     is_chunked = reply.length is None
     framing = {"Transfer-Encoding": "chunked"} if is_chunked else {"Content-Length": str(reply.length)}
-    writer.write(_head(reply.status, {**reply.headers, **framing}))
+    head = _head(reply.status, {**reply.headers, **framing})
     async for block in reply.blocks:
-        writer.write(b"%x\r\n%b\r\n" % (len(block), block) if is_chunked else block)
+        # A small file takes one system call, after each of which this thread must get Python's global lock back.
+        writer.write(head + (b"%x\r\n%b\r\n" % (len(block), block) if is_chunked else block))
+        head = b""
         await writer.drain()
-    if is_chunked:
-        writer.write(b"0\r\n\r\n")
+    writer.write(head + (b"0\r\n\r\n" if is_chunked else b""))
