@@ -73,7 +73,6 @@ class _Running:
 
     job: Aria2Job
     gateway: GatewayDownload
-    read_throttle: Throttle
     split: frozenset[str] = frozenset()
     is_verified: bool = False
 
@@ -102,7 +101,7 @@ class Aria2Downloader:
         self._program: Program | None = None
         self._totals = Aria2Totals()
         self._limits: Aria2Limits | None = None
-        self._read_throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
+        self._throttle = Throttle(lambda: self._limits.download_limit if self._limits else 0)
         self._running: dict[str, _Running] = {}
         self._broken: dict[str, Download] = {}
         """Downloads that count as failed because reading their state has raised an error."""
@@ -164,8 +163,9 @@ class Aria2Downloader:
         """Note a job before aria2 gets it: the download may finish before the response arrives."""
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
-        throttle = Throttle(lambda: speed_option(job, "max-download-limit"))
-        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify), throttle)
+        limit = speed_option(job, "max-download-limit")
+        throttles = (Throttle(lambda: limit), self._throttle)
+        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify, throttles))
         return self._running[job.gid]
 
     async def _add_jobs(self, batch: Sequence[_Running]) -> list[Any]:
@@ -353,10 +353,7 @@ class Aria2Downloader:
         try:
             async with contextlib.aclosing(running.gateway.read(path, start, stop)) as blocks:
                 async for block in blocks:
-                    while block:
-                        length = await self._read_throttle.take(await running.read_throttle.take(len(block)))
-                        yield block[:length]
-                        block = block[length:]
+                    yield block
         except GatewayError as error:
             raise Unavailable(error.message) from None
 

@@ -20,6 +20,7 @@ from ariacluster_node.gateway.session import Response, Session
 from ariacluster_node.gateway.steering import STEP_BYTES, Steering
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
+from ariacluster_node.system.concurrency import Throttle
 
 DOMAIN = ".invalid"
 """No name server knows these names (RFC 6761, section 6.4)."""
@@ -57,11 +58,13 @@ Handler = Callable[[str, ByteRange], Awaitable[Reply]]
 class GatewayDownload:
     """One attempt of a download. Its addresses work until `Gateway.close`. `on_change` is called when there is news."""
 
-    def __init__(self, session: Session, folder: Path, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, session: Session, folder: Path, on_change: Callable[[], None], throttles: Sequence[Throttle] = ()
+    ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
-        self.steering = Steering()
+        self.steering = Steering(throttles)
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
@@ -145,7 +148,7 @@ class GatewayDownload:
         async def blocks() -> AsyncIterator[bytes]:
             try:
                 with self.steering.stream(file.name, wanted.start) as stream:
-                    async for block in response.blocks():
+                    async for block in self._within_limits(response):
                         yield block
                         await self.steering.pace(stream, len(block))
             except GatewayError as error:
@@ -164,6 +167,13 @@ class GatewayDownload:
             finally:
                 if file.change:
                     self._on_change()
+
+    async def _within_limits(self, response: Response) -> AsyncIterator[bytes]:
+        async for block in response.blocks():
+            while block:
+                length = await self.steering.admit(len(block))
+                yield block[:length]
+                block = block[length:]
 
     async def _forward(self, link: str, wanted: ByteRange) -> Reply:
         try:
@@ -190,7 +200,7 @@ class GatewayDownload:
             self.steering.extra_connection(),
             closing(await files[0].open(mirror, ByteRange(start, stop), for_reader=True)) as response,
         ):
-            async for block in response.blocks():
+            async for block in self._within_limits(response):
                 self.steering.count_extra(len(block))
                 yield block[: stop - start]
                 if (start := start + len(block)) >= stop:

@@ -9,9 +9,11 @@ If no connection is near a reader, the reader gets one of its own. aria2 downloa
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+
+from ariacluster_node.system.concurrency import Throttle
 
 STEP_BYTES = 2 * 1024 * 1024
 """The largest request for a reader. It waits for a connection that is at most this far behind it."""
@@ -37,6 +39,9 @@ FIRST_DELAY_S = 2.0
 MAX_DELAY_S = 10.0
 """Longest wait between two blocks, below the timeouts of aria2 and of servers."""
 
+_SLICE_BYTES = 32 * 1024
+"""Under a speed limit, connections take turns with this much each."""
+
 _CHECK_INTERVAL_S = 0.05
 
 
@@ -52,9 +57,11 @@ class Stream:
 
 class Steering:
     """The connections of one download. Its owner keeps `speed` (bytes/s) and `size` (bytes) up to date. Without a speed,
-    no connection is delayed. `extra_bytes`: received over the connections of readers."""
+    no connection is delayed. `extra_bytes`: received over the connections of readers.
+    `throttles`: the speed limits of the download and of the node."""
 
-    def __init__(self) -> None:
+    def __init__(self, throttles: Sequence[Throttle]) -> None:
+        self._throttles = throttles
         self.speed = self.size = self.extra_bytes = 0
         self._streams: set[Stream] = set()
         self._extra_connections = self._extra_requests = self._top_speed = 0
@@ -67,6 +74,16 @@ class Steering:
             yield stream
         finally:
             self._streams.remove(stream)
+
+    async def admit(self, length: int) -> int:
+        """Wait until the speed limits let some of these bytes pass, and return how many.
+
+        aria2 has the same limits, but alone it would leave megabytes in each socket, which no reader could overtake.
+        """
+        for throttle in self._throttles:
+            if throttle.is_active:
+                length = await throttle.take(min(length, _SLICE_BYTES), MAX_DELAY_S / len(self._throttles))
+        return length
 
     async def pace(self, stream: Stream, length: int) -> None:
         """Count bytes that aria2 has got, and wait until the stream may continue."""

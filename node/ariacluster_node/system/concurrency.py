@@ -1,6 +1,7 @@
 """Building blocks for background loops: timers, wake-ups, and coroutines that end together."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
@@ -28,14 +29,22 @@ class Throttle:
         self._limit = limit
         self._free_at = 0.0
 
-    async def take(self, wanted: int) -> int:
-        """Wait for a turn, and return how many of the `wanted` bytes may pass: at most those of a quarter of a second."""
+    @property
+    def is_active(self) -> bool:
+        return self._limit() > 0
+
+    async def take(self, wanted: int, max_wait: float = math.inf) -> int:
+        """Wait for a turn, and return how many of the `wanted` bytes may pass: at most those of a quarter of a second.
+
+        If the turn is more than `max_wait` seconds away, they pass after that time, beyond the limit.
+        """
         if (limit := self._limit()) <= 0:
             return wanted
         granted, now = min(wanted, max(1, limit // 4)), asyncio.get_running_loop().time()
         turn = max(now, self._free_at)
-        self._free_at = turn + granted / limit
-        await asyncio.sleep(turn - now)
+        if turn - now <= max_wait:
+            self._free_at = turn + granted / limit
+        await asyncio.sleep(min(turn - now, max_wait))
         return granted
 
 

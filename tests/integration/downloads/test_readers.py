@@ -88,9 +88,10 @@ async def test_player_gets_index_start_and_middle_first(
     path = f"/bytes/{SIZE}/film.mp4"
     async with origin.serving() as web, downloading(cluster, web.url(path, **server), options=options) as film:
         content = web.body(path)
+        await until(lambda: web.served[path] > 4 * MB, "the download is under way")
         for start, stop in ((INDEX, SIZE), (0, 6 * MB), (33 * MB, 38 * MB)):
             assert await film.read(start, stop) == content[start:stop]
-        assert await film.downloaded() < SIZE / 2
+        assert await film.downloaded() < SIZE / 3
         assert web.served[path] < 0.8 * SIZE, "socket buffers hold a few megabytes for each connection"
 
 
