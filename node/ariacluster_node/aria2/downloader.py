@@ -381,7 +381,7 @@ class Aria2Downloader:
         download = replace(download, extra_bytes=steering.extra_bytes, document=document)
         if job.document is None and gateway.files:
             file = gateway.files[0]
-            name = file.final_name or unusable_name(job)
+            name = file.final_name or (unusable_name(job) if gateway.ftp_links else "")
             download = replace(download, name=name, validator=file.validator, page=file.page)
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.is_verified and (error := gateway.change or (gateway.error if has_no_answer else None)):

@@ -9,7 +9,7 @@ aria2 also reports "complete" for a document that selects no file. So `check_com
 
 import asyncio
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -86,17 +86,19 @@ def check_completed(jobs: Sequence[Aria2Job]) -> list[Fault | Aria2Job | None]:
 
 
 def _check(job: Aria2Job) -> Fault | Aria2Job | None:
-    if not job.folder.is_dir():
-        return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     try:
-        if followed := _follow_document(job):
+        found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
+        if (name := _new_file(found)) and (followed := _follow_document(job, job.folder / name)):
             return followed
-        (job.folder / VERSIONS).unlink(missing_ok=True)
+        if VERSIONS in found:
+            (job.folder / VERSIONS).unlink()
+    except (FileNotFoundError, NotADirectoryError):
+        return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
     selection = job.options.get(SELECT_FILE)
     # The control file of a torrent stays when there was nothing to select.
-    if any(not (selection and name.endswith(SUFFIX)) for name in _file_names(job.folder)):
+    if name or any(not (selection and one.endswith(SUFFIX)) for one in _file_names(job.folder)):
         return None
     return fault_of_empty(job)
 
@@ -110,10 +112,10 @@ def fault_of_empty(job: Aria2Job) -> Fault:
     return Fault(BAD_METALINK, "failure.empty_metalink")
 
 
-def _follow_document(job: Aria2Job) -> Fault | Aria2Job | None:
+def _follow_document(job: Aria2Job, path: Path) -> Fault | Aria2Job | None:
     """Return the job for the document that `job` has downloaded, and remove that file. Return None for other files."""
     # A checksum refers to the file itself.
-    if job.checksum is not None or (job.document and job.document.kind == "torrent") or not (path := _new_file(job)):
+    if job.checksum is not None or (job.document and job.document.kind == "torrent"):
         return None
     is_metalink = path.name.lower().endswith(METALINKS)
     is_named = is_metalink or path.name.endswith(".torrent")
@@ -138,17 +140,14 @@ def _follow_document(job: Aria2Job) -> Fault | Aria2Job | None:
     return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1)
 
 
-def _new_file(job: Aria2Job) -> Path | None:
-    """Return the file that has just been downloaded. The folder may also have partial files from an earlier attempt."""
-    found = {entry.name: entry for entry in os.scandir(job.folder)}
+def _new_file(found: Mapping[str, bool]) -> str | None:
+    """Return the file that has just been downloaded, not partial ones from an earlier attempt. `found`: the names in the
+    job's folder, and whether each is a file."""
     if METALINK_NAME in found:
-        return job.folder / METALINK_NAME
+        return METALINK_NAME
+    own = (SUFFIX, f"{SUFFIX}__temp")
     files = [
-        Path(entry.path)
-        for name, entry in found.items()
-        if entry.is_file(follow_symlinks=False)
-        and not name.endswith((SUFFIX, f"{SUFFIX}__temp"))
-        and name + SUFFIX not in found
+        name for name, is_file in found.items() if is_file and not name.endswith(own) and name + SUFFIX not in found
     ]
     return files[0] if len(files) == 1 else None
 
