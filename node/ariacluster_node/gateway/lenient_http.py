@@ -12,6 +12,9 @@ from aiohttp.connector import Connection
 MAX_HEAD_BYTES = 64 * 1024
 """More than the headers of any real response."""
 
+_TLS_BUFFER_BYTES = 32 * 1024
+"""Encrypted bytes that wait while aiohttp doesn't read. asyncio would keep 256 kB."""
+
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
 _FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]*:[ \t]*+([^\0\r]*)\r*")
@@ -48,6 +51,8 @@ class LenientRequest(aiohttp.ClientRequest):
     async def send(self, conn: Connection) -> aiohttp.ClientResponse:
         if conn.transport is None or conn.protocol is None:
             raise aiohttp.ServerDisconnectedError
+        if limit_tls_buffer := getattr(conn.transport, "set_read_buffer_limits", None):
+            limit_tls_buffer(high=_TLS_BUFFER_BYTES)
         conn.transport.set_protocol(response_filter := _ResponseFilter(conn.protocol))
         response = await super().send(conn)
         assert isinstance(response, LenientResponse)

@@ -7,6 +7,7 @@ connection uses, after the name lookup.
 import asyncio
 import socket
 import ssl
+from asyncio import sslproto
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum
 from pathlib import Path
@@ -52,8 +53,11 @@ LOOKUP_TIMEOUT_S = 11.0
 NEXT_ADDRESS_AFTER_S = 0.25
 """RFC 8305, section 5."""
 
-BUFFER_BYTES = 64 * 1024
-"""Bytes of a response that are read ahead. More would bypass speed limits, and be lost when aria2 closes its connection."""
+MIN_BLOCK_BYTES, MAX_BLOCK_BYTES = 16 * 1024, 256 * 1024
+"""Bytes that a connection receives at once: from one TLS record to asyncio's default."""
+
+ALL_BLOCKS_BYTES = 8 * 1024 * 1024
+"""The blocks of all connections together. Up to six of each are on their way to aria2."""
 
 _PROXY_TYPES = {
     "http": ProxyType.HTTP,
@@ -105,6 +109,7 @@ class Network:
     ) -> None:
         self.proxies = proxies or ProxySettings()
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
+        self.block_bytes = MAX_BLOCK_BYTES
         self._lookup = lookup
         self._check_certificate = check_certificate
         self._tls = _create_tls_context(ca_file, check_certificate) if ca_file else None
@@ -121,6 +126,12 @@ class Network:
         for lookup in lookups:
             lookup.cancel()
         await asyncio.gather(*lookups, *(pool.close() for pool in pools), return_exceptions=True)
+
+    def size_blocks(self, connections: int) -> None:
+        """Choose the block size of the next requests. Large blocks save time, but would take 1.6 MB for each connection."""
+        self.block_bytes = max(MIN_BLOCK_BYTES, min(MAX_BLOCK_BYTES, ALL_BLOCKS_BYTES // connections))
+        # asyncio has no parameter for the buffer of a TLS connection. A version without this attribute only needs more memory.
+        setattr(sslproto.SSLProtocol, "max_size", self.block_bytes)  # noqa: B010
 
     def proxy_for(self, target: Url, options: Mapping[str, str], local_servers: tuple[str, ...]) -> Proxy | None:
         """Return the proxy for a task with these options. `local_servers`: see `Job`."""
@@ -271,7 +282,6 @@ def _create_client(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
         response_class=LenientResponse,
         cookie_jar=aiohttp.DummyCookieJar(),  # each download has its own
         auto_decompress=False,
-        read_bufsize=BUFFER_BYTES,
         max_line_size=MAX_HEAD_BYTES,
         max_field_size=MAX_HEAD_BYTES,
         max_headers=1000,

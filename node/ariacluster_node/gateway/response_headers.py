@@ -68,7 +68,7 @@ def _rate_limit_delay(headers: Mapping[str, str], now: int) -> int:
     # The newer drafts list several limits, each with its parameters. The older ones have the parameters of one.
     limits = field.split(",") if ";" in field else [field]
     for prefix in ("RateLimit", "X-RateLimit", "X-Rate-Limit"):
-        text = headers.get(f"{prefix}-Reset", "")
+        text = headers.get(f"{prefix}-Reset-After") or headers.get(f"{prefix}-Reset", "")
         limits.append(f"r={headers.get(f'{prefix}-Remaining', '')};t={parse_date(text) or text}")
     resets = [
         int(reset[1])

@@ -122,6 +122,7 @@ class Gateway:
             return False
         self._idle.pop(handler, None)
         self._busy[handler] = token
+        download.session.network.size_blocks(len(self._busy))
         try:
             if path is None:
                 if method != "CONNECT" or not download.ftp_links:

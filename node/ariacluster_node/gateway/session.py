@@ -26,7 +26,7 @@ from ariacluster_node.gateway.errors import (
     translate,
 )
 from ariacluster_node.gateway.lenient_http import LenientResponse
-from ariacluster_node.gateway.network import BUFFER_BYTES, Network, Route
+from ariacluster_node.gateway.network import MAX_BLOCK_BYTES, Network, Route
 from ariacluster_node.gateway.response_headers import extent_of, retry_after_of
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
@@ -126,7 +126,7 @@ class Response:
             await asyncio.sleep(0)  # a few bytes may expand to gigabytes
             if self._inflater.eof and self._compressed:  # gzip may have several members
                 self._inflater = zlib.decompressobj(wbits=47)
-            block = b"" if self._inflater.eof else self._inflater.decompress(self._compressed, BUFFER_BYTES)
+            block = b"" if self._inflater.eof else self._inflater.decompress(self._compressed, MAX_BLOCK_BYTES)
             if self._compressed:
                 self._compressed = self._inflater.unused_data or self._inflater.unconsumed_tail
             if block:
@@ -283,6 +283,7 @@ class Session:
             timeout=aiohttp.ClientTimeout(
                 connect=2 * self.connect_timeout, sock_connect=self.connect_timeout, sock_read=self.timeout
             ),
+            read_bufsize=self.network.block_bytes * 5 // 8,  # aiohttp pauses at twice this, so not after every block
             middlewares=(digest,) if digest else (),
         )
 
