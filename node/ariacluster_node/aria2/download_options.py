@@ -1,5 +1,6 @@
 """aria2's options for one download: folder, paths, connections, selected files, seeding."""
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -42,15 +43,17 @@ class Aria2Job(Job, frozen=True, kw_only=True):
     """The links that the job began with. Only their servers may get its secrets."""
     depth: int = 0
     """The number of these changes."""
+    redirects: Mapping[str, str] = {}
+    """The FTP links to which mirrors of its Metalink redirect."""
 
     @classmethod
     def of(cls, job: Job) -> "Aria2Job":
         own = cls(**msgspec.structs.asdict(job), links=job.document.links if job.document else job.urls)
-        return (
-            msgspec.structs.replace(own, urls=(), document=job.linked_document, out=None)
-            if job.linked_document
-            else own
-        )
+        # A torrent never changes. A Metalink is fetched again, because its mirrors and hashes may be out of date.
+        return own.with_stored_document() if job.linked_document and job.linked_document.kind == "torrent" else own
+
+    def with_stored_document(self) -> "Aria2Job":
+        return msgspec.structs.replace(self, urls=(), document=self.linked_document, linked_document=None, out=None)
 
     @property
     def is_magnet(self) -> bool:

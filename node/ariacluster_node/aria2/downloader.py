@@ -12,7 +12,6 @@ import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, StartFailed, Unavailable, explain
-from ariacluster.domain.task import FailureKind
 from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
@@ -267,10 +266,11 @@ class Aria2Downloader:
             with self._guard(root):
                 downloads[root] = self._folded(root, family)
         await self._add_connections(downloads.values())
+        self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
+        downloads = await self._checked(downloads | self._broken)
         for failed in [one for one in downloads.values() if one.status == "error" and one.gid in self._running]:
             downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
-        self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
-        return await self._checked(downloads | self._broken)
+        return downloads
 
     @contextlib.contextmanager
     def _guard(self, gid: str) -> Iterator[None]:
@@ -305,15 +305,21 @@ class Aria2Downloader:
             await self._supervisor.rpc.multicall(calls)
 
     async def _after_error(self, failed: Download, family: Sequence[Entry]) -> Download:
-        """Continue a download whose link redirects to FTP or a magnet link. Find out whether the disk has refused a file."""
+        """Continue a failed download in another way, if there is one. Find out whether the disk has refused a file."""
         if (running := self._running.get(failed.gid)) is None:
             return failed
-        job, error = running.job, running.gateway.error
-        if isinstance(error, Redirected) and job.document is None:
-            return await self._continue_as(replace(job, urls=(error.url,), depth=job.depth + 1), failed)
-        if job.linked_document and failed.error_kind is FailureKind.LINK:
-            # The mirrors of a stored Metalink may have expired, or need the cookies that came with it.
-            return await self._continue_as(replace(job, urls=job.links, document=None, linked_document=None), failed)
+        job = running.job
+        mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
+        if redirects := {one.link: one.error.url for one in mirrors if isinstance(one.error, Redirected)}:
+            if any(
+                entry.status not in _ENDED for entry in family
+            ):  # wait for the other files, so that one restart is enough
+                return replace(failed, status="active", error_code=0, error_kind=None, error_message="")
+            urls = () if job.document else tuple(redirects.values())[:1]
+            job = replace(job, urls=urls, redirects={**job.redirects, **redirects}, depth=job.depth + 1)
+            return await self._continue_as(job, failed)
+        if job.linked_document and job.document is None:  # its link may have worked only once
+            return await self._continue_as(job.with_stored_document(), failed)
         if failed.error_code not in _CANNOT_WRITE:
             return failed
         answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])

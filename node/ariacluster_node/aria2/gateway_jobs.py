@@ -104,7 +104,8 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         seen[file.name] += 1
         spec = FileSpec(file.name, file.size, verifies and file.checksum is not None, f"{seen[file.name]}/{file.name}")
         torrents = {link: download.add_handler(link, send_torrent) for link in file.documents if _is_http(link)}
-        return torrents | dict(zip(file.urls, download.add_file(file.urls, spec), strict=True))
+        links = [job.redirects.get(link, link) for link in file.urls]
+        return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
 
     return metalink.with_links(job.document.data, addresses_of)
 

@@ -87,8 +87,8 @@ class UnconfirmedMirror(GatewayError):
 
 def status_error(status: int, host: str, retry_after: int) -> GatewayError:
     """Return the error for a status that is neither a success nor a redirect. `retry_after` in ms."""
-    # Some sites answer 403 when their rate limit is used up.
-    meaning = 429 if status == 403 and retry_after else status
+    # Some sites answer 403 when their rate limit is used up, and 202 while they prepare a file.
+    meaning = 429 if status in (202, 403) and retry_after else status
     code, kind, reason = _BY_STATUS.get(meaning, (retry.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected"))
     text = message("failure.status", error=reason, host=host, status=str(status))
     return GatewayError(code, text, kind=kind, status=status if status >= 400 else GIVE_UP, retry_after=retry_after)

@@ -1,7 +1,6 @@
 """One file of a download, at one or more links. Hands out only responses that fit the bytes that aria2 already has."""
 
 import asyncio
-import hashlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -19,7 +18,7 @@ from ariacluster.domain.file_names import (
     staging_name,
     to_file_name,
 )
-from ariacluster.domain.file_types import is_compressed
+from ariacluster.domain.file_types import is_binary, is_compressed
 from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import split
@@ -27,7 +26,7 @@ from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
-from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, name_of_server
+from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, hash_links, name_of_server
 from ariacluster_node.gateway.version_record import VersionRecord, Versions
 from ariacluster_node.gateway.versions import (
     Verdict,
@@ -40,7 +39,7 @@ from ariacluster_node.gateway.versions import (
 )
 from ariacluster_node.state import retry
 from ariacluster_node.storage.safe_paths import accepts_file
-from ariacluster_node.system.credential_detection import has_token, public_link
+from ariacluster_node.system.credential_detection import has_token
 
 MIN_RECORDED_BYTES = 256 * 1024
 """A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
@@ -102,8 +101,7 @@ class Mirror:
 
     @cached_property
     def key(self) -> str:
-        """Identifies the link in the version record, also if it gets a new token."""
-        return hashlib.blake2b(public_link(self.link).encode(errors="replace"), digest_size=8).hexdigest()
+        return hash_links([self.link])
 
 
 class RemoteFile:
@@ -128,6 +126,10 @@ class RemoteFile:
         self._versions: Versions | None = None
         """None until the file has its name."""
         self._has_sent = False
+        # If a Metalink lists another size than before, aria2 gives up without a request.
+        sizes = {one.size for one in record.versions.get(spec.key, {}).values()}
+        if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
+            self.change = self._changed(Mirror(links[0] if links else ""))
 
     async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
@@ -153,7 +155,7 @@ class RemoteFile:
         if self._versions is None:
             self._look_up_versions(to_file_name(name_of_url(mirror.link)))
         try:
-            await self._remember(mirror, await self._confirm(mirror, seen, read_version))
+            await self._remember(mirror, await self._verify(mirror, seen, read_version))
         except GatewayError as error:
             self._note_change(mirror, error)
             raise
@@ -230,9 +232,7 @@ class RemoteFile:
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
         if self._versions:
             self._check_replacement(mirror, response, seen)
-        seen = await self._confirm(mirror, seen, partial(self._ask_again, mirror, response))
-        if mirror.key not in self._versions and not self._spec.has_checksum:
-            await self._admit(mirror, response, seen)
+        seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if not response.extent.start:
             self._check_page(response, seen, is_named=bool(disposition))
         if mirror is self.mirrors[0]:
@@ -245,7 +245,7 @@ class RemoteFile:
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         assert self._versions is not None
-        if self._versions.get(mirror.key) != seen:
+        if self._versions.get(mirror.key) != (seen := replace(seen, links=self._session.links_hash)):
             self._versions[mirror.key] = seen
             if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
                 await self._record.save(self._spec.key or self.name, self._versions)
@@ -284,10 +284,12 @@ class RemoteFile:
 
     def _check_page(self, response: Response, seen: Version, *, is_named: bool) -> None:
         """Note that the first response seems to be a page. It is still downloaded, because that is only a guess."""
-        if self._spec.has_checksum or self._session.options.get(KEEP_PAGE) == "true":
+        is_confirmed = self._spec.has_checksum or (self._spec.key and 0 < seen.size == self._spec.size)
+        if is_confirmed or self._session.options.get(KEEP_PAGE) == "true":
             return
         name = self._spec.name or self.final_name or self.name
-        if error_pages.is_page(
+        is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
+        if is_blank or error_pages.is_page(
             name, seen.media_type, seen.size, response.head, expected_size=self._spec.size, is_named=is_named
         ):
             if self._spec.key:
@@ -317,8 +319,8 @@ class RemoteFile:
 
     # -- one version -------------------------------------------------------------------------------------------------
 
-    async def _confirm(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
-        """Return the version to remember for the mirror. Raises `GatewayError` if the response has another one."""
+    async def _verify(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
+        """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
         assert self._versions is not None
         if not self._versions:
             if self.name in self._record.partial_files and not self._spec.has_checksum:
@@ -326,17 +328,21 @@ class RemoteFile:
             return seen
         remembered = self._versions.get(mirror.key)
         known = remembered or next((one for one in self._versions.values() if share_validator(one, seen)), None)
-        is_unrelated = known is None
-        if known is None or self._spec.has_checksum:
-            first = known or min(self._versions.values(), key=lambda one: one.date)
-            # With a new link, the user claims that the file is the same, whatever its date.
-            is_relinked = self._versions.keys().isdisjoint(one.key for one in self.mirrors + self.ftp_mirrors)
-            date = 0 if is_relinked or self._spec.has_checksum else first.date
-            known = Version(size=first.size, head=first.head, date=date)
+        if known and not self._spec.has_checksum:
+            return await self._compare(mirror, known, seen, ask_again)
+        first = known or min(self._versions.values(), key=lambda one: one.date)
+        # Validators don't count if aria2 verifies the content, or if the user claims that a new link has the same file.
+        if self._spec.has_checksum or all(one.links != self._session.links_hash for one in self._versions.values()):
+            return await self._compare(mirror, Version(size=first.size, head=first.head), seen, ask_again)
+        kept = await self._compare(mirror, Version(size=first.size, head=first.head, date=first.date), seen, ask_again)
+        await self._admit(mirror, first, seen, ask_again)
+        return kept
+
+    async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
+        """Like `_verify`, against one known version. A further request settles a doubt."""
+        kept = (self._versions or {}).get(mirror.key)
+        kept = kept or replace(seen, size=seen.size or known.size, head=seen.head or known.head)
         verdict = compare(known, seen)
-        if verdict is Verdict.SAME and is_unrelated and not self._spec.has_checksum:
-            verdict = Verdict.CHECK_HEAD
-        kept = remembered or replace(seen, size=seen.size or known.size, head=seen.head or known.head)
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
             if is_clock(known, seen, await ask_again()):
@@ -348,22 +354,21 @@ class RemoteFile:
             return kept
         raise self._changed(mirror)
 
-    async def _admit(self, mirror: Mirror, response: Response, seen: Version) -> None:
-        """Raise `GatewayError` if the file may have been replaced before the first response of a further mirror.
+    async def _admit(self, mirror: Mirror, first: Version, seen: Version, ask_again: ReadVersion) -> None:
+        """Raise `GatewayError` unless a further mirror, whose validators are its own, has the version of the others.
 
-        Its own validators can't show that. It has the same version if it and a known mirror both still have theirs.
+        It has if a known mirror still has that version, and both begin with the same bytes. FTP doesn't show these.
         """
-        versions = self._versions or {}
-        known = [one for one in self.mirrors if (its := versions.get(one.key)) and (its.etag or its.modified)]
-        if not known or any(share_validator(one, seen) for one in versions.values()):
-            return
-        for one in known:
-            with suppress(GatewayError):
-                (await self.open(one, ByteRange(0, HEAD_BYTES))).close()
-                break
-        else:
-            raise UnconfirmedMirror(name_of_server(mirror.link))
-        if compare(seen, await self._ask_again(mirror, response)) is Verdict.CHANGED:
+        versions, head = self._versions or {}, first.head
+        if telling := {key for key, one in versions.items() if one.etag or one.modified}:
+            head = ""
+            for one in self.mirrors if mirror in self.mirrors else ():
+                if one.key in telling and not head:
+                    with suppress(GatewayError), closing(await self.open(one, ByteRange(0, HEAD_BYTES))) as response:
+                        head = response.head_hash
+            if not head:
+                raise UnconfirmedMirror(name_of_server(mirror.link))
+        if compare(replace(seen, head=head), await ask_again()) is Verdict.CHANGED:
             raise self._changed(mirror)
 
     async def _ask_again(self, mirror: Mirror, response: Response) -> Version:

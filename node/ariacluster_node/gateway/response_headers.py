@@ -29,7 +29,7 @@ class Extent(NamedTuple):
 def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
     """Return the part of the file that a successful response has (section 14.4); None if its headers make no sense."""
     text = headers.get("Content-Length", "").strip()
-    length = 0 if status == 204 else int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else None
+    length = int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else None
     # Some servers send a range with status 200.
     if (found := _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())) is None:
         return None if status == 206 else Extent(0, length, length)

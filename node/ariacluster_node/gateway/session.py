@@ -38,6 +38,9 @@ USER_AGENT = "aria2/1.37.0"
 MAX_REDIRECTS = 20
 """As in aria2 and browsers."""
 
+SUCCESSES = frozenset({200, 203, 206})
+"""The other 2xx statuses come without the file: bot checks and exports that are not ready answer 202."""
+
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
@@ -151,7 +154,7 @@ class Session:
         options: Mapping[str, str],
         local_servers: tuple[str, ...],
     ) -> None:
-        self.network, self.clock = network, clock
+        self.network, self.clock, self.links_hash = network, clock, hash_links(links)
         self.options, self.local_servers = options, local_servers
         self.timeout = int(options.get("timeout", TIMEOUT_S))
         self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
@@ -188,7 +191,7 @@ class Session:
             for redirects in range(MAX_REDIRECTS + 1):
                 raw = await self._send(method, link, url, headers if redirects >= plain_hops else {})
                 try:
-                    if 200 <= raw.status < 300:
+                    if raw.status in SUCCESSES:
                         return Response(raw, url, redirects)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw)
@@ -325,6 +328,11 @@ class Session:
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if has_origin:
             yield OUTGOING, "1"
+
+
+def hash_links(links: Sequence[str]) -> str:
+    """Return a hash that identifies links in the version record, also when they get new tokens."""
+    return hashlib.blake2b(" ".join(map(public_link, links)).encode(errors="replace"), digest_size=8).hexdigest()
 
 
 def name_of_server(url: str) -> str:

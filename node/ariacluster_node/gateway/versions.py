@@ -24,6 +24,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a response says about its file. Unknown fields are empty or 0.
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
+    `links`: a hash of the task's links at that time.
     """
 
     size: int = 0
@@ -33,6 +34,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     head: str = ""
     media_type: str = ""
     encoding: str = ""
+    links: str = ""
 
     @property
     def modified(self) -> int:

@@ -71,7 +71,7 @@ async def test_mirror_of_stored_metalink_gets_no_secret(cluster: Cluster) -> Non
         url = web.put("/a.meta4", metalink(mirror.url(FILE))) + "?quota=1"
         task = await finish_on_other_node(cluster, await start_and_pause(cluster, url, headers=["X-Token: secret"]))
         assert cluster.path(task).read_bytes() == mirror.body(FILE)
-        assert ["X-Token" in headers for headers in web.seen["/a.meta4"]] == [True]
+        assert ["X-Token" in headers for headers in web.seen["/a.meta4"]] == [True, True], "the second is refused"
         assert not any("X-Token" in headers for headers in mirror.seen[FILE])
 
 
