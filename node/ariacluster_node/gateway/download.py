@@ -4,8 +4,9 @@ import asyncio
 import hashlib
 import re
 import secrets
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -17,7 +18,7 @@ from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.session import Response, Session
-from ariacluster_node.gateway.steering import STEP_BYTES, Steering
+from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering, spare_connections
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
 from ariacluster_node.system.concurrency import Throttle
@@ -64,7 +65,7 @@ class GatewayDownload:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
-        self.steering = Steering(throttles)
+        self.steering = Steering(throttles, spare_connections(session.options))
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
@@ -153,6 +154,8 @@ class GatewayDownload:
                         await self.steering.pace(stream, len(block))
             except GatewayError as error:
                 mirror.error = error
+                if file.change:
+                    self._on_change()
                 raise
 
         return _reply(
@@ -192,17 +195,20 @@ class GatewayDownload:
         files = [file for file in self.files if file.name == name]
         if len(files) != 1 or self.steering.prefer(name, start) or not self.steering.allows_extra_connection:
             return
-        mirror = next((one for one in files[0].mirrors if one.allows_more_requests and not one.error), None)
-        if mirror is None:
+        if (mirror := files[0].mirror_for_readers) is None:
             return
-        stop = min(stop, start + STEP_BYTES)
-        with (
-            self.steering.extra_connection(),
-            closing(await files[0].open(mirror, ByteRange(start, stop), for_reader=True)) as response,
-        ):
+        stop, waited, since = min(stop, start + STEP_BYTES), 0.0, time.monotonic()
+        with ExitStack() as connection:
+            connection.enter_context(self.steering.extra_connection())
+            response = await files[0].open(mirror, ByteRange(start, stop), for_reader=True)
+            connection.callback(response.close)
             async for block in self._within_limits(response):
-                self.steering.count_extra(len(block))
+                waited += time.monotonic() - since
+                self.steering.count_extra(len(block), waited)
+                stall = asyncio.get_running_loop().call_later(STALL_S, connection.close)
                 yield block[: stop - start]
+                stall.cancel()
+                since = time.monotonic()
                 if (start := start + len(block)) >= stop:
                     return
 

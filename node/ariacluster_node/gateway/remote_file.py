@@ -131,6 +131,12 @@ class RemoteFile:
         if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
             self.change = self._changed(Mirror(links[0] if links else ""))
 
+    @property
+    def mirror_for_readers(self) -> Mirror | None:
+        """A link that readers may ask. With a checksum, validators are not compared, and nobody verifies a reader's bytes."""
+        usable = (one for one in self.mirrors if one.allows_more_requests and not one.error)
+        return None if self._spec.has_checksum else next(usable, None)
+
     async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
 
@@ -147,6 +153,9 @@ class RemoteFile:
                 self._note_change(mirror, error)
             raise
         mirror.error, self._has_sent = None, True
+        if not for_reader:
+            size = max((one.size for one in (self._versions or {}).values()), default=0)
+            response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
         return response
 
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
@@ -272,14 +281,17 @@ class RemoteFile:
         self._versions = dict(self._record.versions.get(self._spec.key or self.name, {})) if is_resumed else {}
 
     async def _read_version(self, response: Response) -> Version:
-        # Servers label a .tar.gz as encoded, and a checksum is that of the bytes as they are sent.
-        is_wanted_as_sent = self._spec.key or self._spec.has_checksum or is_compressed(self.final_name or self.name)
-        if encoding_of(response.headers) in ("gzip", "x-gzip", "deflate") and not is_wanted_as_sent:
-            if response.extent.start:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
-            response.decompress()
         if not response.extent.start:
-            await response.read_head()
+            is_encoded = encoding_of(response.headers) in ("gzip", "x-gzip", "deflate")
+            links = [response.url, *(one.link for one in self.mirrors)] if is_encoded else []
+            names = [self.name, self.final_name, *map(name_of_url, links)]
+            # Servers label a .tar.gz as encoded, and a checksum is that of the bytes as they are sent.
+            is_wanted_as_sent = self._spec.key or self._spec.has_checksum or any(map(is_compressed, names))
+            if is_encoded and not is_wanted_as_sent:
+                await response.decompress()
+            # An error page in place of such a file may be compressed, too.
+            may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
+            await response.read_head(decoded=is_encoded and may_be_page)
         return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
 
     def _check_page(self, response: Response, seen: Version, *, is_named: bool) -> None:

@@ -35,7 +35,7 @@ def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
         return None if status == 206 else Extent(0, length, length)
     start, stop, size = int(found[1]), int(found[2]) + 1, int(found[3]) if found[3] else None
     if start < stop <= (stop if size is None else size) and length in (None, stop - start):
-        return Extent(start, stop - start, size)
+        return Extent(start, stop - start, size if status == 206 or start else size or stop)
     return None if status == 206 or start else Extent(0, length, length)
 
 

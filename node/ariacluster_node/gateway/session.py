@@ -5,7 +5,8 @@ import base64
 import hashlib
 import re
 import zlib
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
@@ -27,7 +28,7 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.network import MAX_BLOCK_BYTES, Network, Route
-from ariacluster_node.gateway.response_headers import extent_of, retry_after_of
+from ariacluster_node.gateway.response_headers import Extent, extent_of, retry_after_of
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.credential_detection import is_trusted, public_headers, public_link
@@ -61,6 +62,12 @@ TRANSFER_HEADERS = frozenset(
 )  # fmt: skip
 """Headers of a task that are not sent. People copy them from a browser, but they concern that browser's transfer."""
 
+_COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
+"""The first bytes of gzip (RFC 1952) and zlib (RFC 1950)."""
+
+Reopen = Callable[[int, int | None], Awaitable["Response"]]
+"""Requests the same version of a file from a byte on, to before another one. Raises `GatewayError`."""
+
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
 
@@ -76,37 +83,61 @@ class Response:
         self._raw = raw
         if (extent := extent_of(raw.status, raw.headers)) is None:
             raise translate(ValueError(), name_of_server(url))
-        self.extent = extent
+        self.extent = self._part = extent
+        # `_part`, `_position` and `_stop` count bytes as the server sends them. `_part` is the extent of `_raw`.
+        self._position, self._stop = extent.start, None if extent.length is None else extent.start + extent.length
+        self._reopen: Reopen | None = None
         self._inflater: zlib._Decompress | None = None
-        self._compressed = b""
+        self._first = self._compressed = b""
 
     @property
     def head_hash(self) -> str:
         """A hash of the file's first bytes; empty if they were not read."""
-        is_whole = len(self.head) >= HEAD_BYTES or len(self.head) == self.extent.size
-        return hashlib.blake2b(self.head[:HEAD_BYTES], digest_size=8).hexdigest() if is_whole else ""
+        is_whole = len(self._first) >= HEAD_BYTES or len(self._first) == self.extent.size
+        return hashlib.blake2b(self._first[:HEAD_BYTES], digest_size=8).hexdigest() if is_whole else ""
 
-    def decompress(self) -> None:
-        """Decode gzip or deflate. Call this before reading."""
-        self._inflater = zlib.decompressobj(wbits=47)
-        self.extent = self.extent._replace(length=None, size=None)
+    async def decompress(self) -> None:
+        """Decode the body if it really is gzip or zlib. Call this before reading. Raises `GatewayError`."""
+        while len(self._first) < len(_COMPRESSED[0]) and (block := await self._read()):
+            self._first += block
+        if self._first.startswith(_COMPRESSED):
+            self._inflater, self._compressed, self._first = zlib.decompressobj(wbits=47), self._first, b""
+            self.extent = self.extent._replace(length=None, size=None)
 
-    async def read_head(self) -> None:
-        """Put the first bytes into `head`. If they are the whole file, its size is known afterwards. Raises `GatewayError`."""
-        try:
+    async def read_head(self, *, decoded: bool = False) -> None:
+        """Put the first bytes into `head`. If they are the whole file, its size is known afterwards. Raises `GatewayError`.
+
+        `decoded`: decompress them there, although the body stays as it is.
+        """
+        with suppress(TimeoutError):
             async with asyncio.timeout(HEAD_TIMEOUT_S):
-                while len(self.head) < HEAD_BYTES:
+                while len(self._first) < HEAD_BYTES:
                     if not (block := await self._read()):
                         if self.extent.length is None:
-                            self.extent = self.extent._replace(length=len(self.head), size=len(self.head))
-                        return
-                    self.head += block
-        except TimeoutError:
-            return
+                            self.extent = self.extent._replace(length=len(self._first), size=len(self._first))
+                        break
+                    self._first += block
+        self.head = self._first
+        if decoded:
+            with suppress(zlib.error):
+                self.head = zlib.decompressobj(wbits=47).decompress(self._first, MAX_BLOCK_BYTES)
+
+    def extend(self, reopen: Reopen, stop: int | None, known_size: int) -> None:
+        """Make the body reach `stop`, or the end of the file, with further requests. `known_size`: 0 if unknown.
+
+        aria2 can't do that itself if a server shortens ranges or doesn't tell the size, or if the body is decoded.
+        """
+        self._reopen, (start, length, size) = reopen, self._part
+        if self._inflater:
+            self._stop = size
+        elif length:
+            size = size or known_size or None
+            self._stop = size and max(start + length, min(stop or size, size))
+            self.extent = Extent(start, self._stop and self._stop - start, size)
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
-        left, block = self.extent.length, self.head
+        left, block = self.extent.length, self._first
         while left != 0 and (block := block or await self._read()):
             yield block[:left]
             left, block = None if left is None else max(0, left - len(block)), b""
@@ -119,9 +150,35 @@ class Response:
 
     async def _read(self) -> bytes:
         try:
-            return await (self._inflate() if self._inflater else self._raw.read_block())
+            return await (self._inflate() if self._inflater else self._receive())
         except (*LIBRARY_ERRORS, zlib.error) as error:
             raise translate(error, name_of_server(self.url)) from None
+
+    async def _receive(self) -> bytes:
+        while self._stop is None or self._position < self._stop:
+            start, length, _ = self._part
+            try:
+                block = await self._raw.read_block()
+            except LIBRARY_ERRORS:
+                if not (self._inflater and self._reopen and self._position > start):
+                    raise
+            else:
+                block = block if length is None else block[: start + length - self._position]
+                self._position += len(block)
+                if block or length is None or self._reopen is None:
+                    return block
+                if self._position == start:
+                    raise EOFError
+            self._raw.release()
+            try:
+                rest = await self._reopen(self._position, self._stop)
+            except GatewayError as error:
+                if error.status != 416 or self._stop:
+                    raise
+                self._stop = self._position  # only this shows where a file of unknown size ends
+            else:
+                self._raw, self._part, self._stop = rest._raw, rest._part, self._stop or rest._part.size
+        return b""
 
     async def _inflate(self) -> bytes:
         assert self._inflater is not None
@@ -135,7 +192,7 @@ class Response:
             if block:
                 return block
             if not self._compressed:
-                self._compressed = await self._raw.read_block()
+                self._compressed = await self._receive()
                 if not self._compressed:
                     if self._inflater.eof:
                         return b""

@@ -9,10 +9,11 @@ If no connection is near a reader, the reader gets one of its own. aria2 downloa
 
 import asyncio
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS
 from ariacluster_node.system.concurrency import Throttle
 
 STEP_BYTES = 2 * 1024 * 1024
@@ -21,11 +22,14 @@ STEP_BYTES = 2 * 1024 * 1024
 MAX_EXTRA_CONNECTIONS = 2
 """For all readers of a download. A player reads at two places: the film and its index."""
 
+STALL_S = 3.0
+"""A reader that takes no bytes for this long loses its connection. It asks again when it goes on."""
+
 REQUEST_BYTES = 128 * 1024
 """Each request counts as this many bytes more, which limits the number of small ones."""
 
 STEERING_S = 1.0
-"""Steering ends this long after a reader has last asked."""
+"""Steering ends this long after a reader has last asked, or sooner if the reader has hardly had to wait."""
 
 SPEED_SHARE = 0.7
 """Part of the download's speed that is shared out. All of it would hold nobody back once the network gets a little slower."""
@@ -45,6 +49,12 @@ _SLICE_BYTES = 32 * 1024
 _CHECK_INTERVAL_S = 0.05
 
 
+def spare_connections(options: Mapping[str, str]) -> int:
+    """Return how many connections the options leave for readers. Users limit them so that a server doesn't ban them."""
+    split, limit = int(options.get("split", DEFAULT_CONNECTIONS)), options.get("max-connection-per-server")
+    return 0 if split == 1 else min(int(limit) - split, MAX_EXTRA_CONNECTIONS) if limit else MAX_EXTRA_CONNECTIONS
+
+
 @dataclass(eq=False, slots=True)
 class Stream:
     """A response to aria2 with the bytes of `file` from `start` on. It is not delayed before `free_until` (monotonic)."""
@@ -58,9 +68,10 @@ class Stream:
 class Steering:
     """The connections of one download. Its owner keeps `speed` (bytes/s) and `size` (bytes) up to date. Without a speed,
     no connection is delayed. `extra_bytes`: received over the connections of readers.
-    `throttles`: the speed limits of the download and of the node."""
+    `throttles`: the speed limits of the download and of the node. `spare_connections`: the most that readers may open."""
 
-    def __init__(self, throttles: Sequence[Throttle]) -> None:
+    def __init__(self, throttles: Sequence[Throttle], spare_connections: int) -> None:
+        self.spare_connections = spare_connections
         self._throttles = throttles
         self.speed = self.size = self.extra_bytes = 0
         self._streams: set[Stream] = set()
@@ -99,7 +110,7 @@ class Steering:
         stream = max(before, key=lambda stream: stream.start, default=None)
         if stream is None or offset - stream.position > STEP_BYTES:
             return False
-        self._steer()
+        self._steer(STEERING_S)
         stream.free_until = max(stream.free_until, self._ends_at)
         return True
 
@@ -107,7 +118,7 @@ class Steering:
     def allows_extra_connection(self) -> bool:
         """All readers together may cost as much traffic as the download itself."""
         cost = self.extra_bytes + self._extra_requests * REQUEST_BYTES
-        return self._extra_connections < MAX_EXTRA_CONNECTIONS and cost < self.size
+        return self._extra_connections < self.spare_connections and cost < self.size
 
     @contextmanager
     def extra_connection(self) -> Iterator[None]:
@@ -118,16 +129,16 @@ class Steering:
         finally:
             self._extra_connections -= 1
 
-    def count_extra(self, length: int) -> None:
-        """Count bytes that a reader has got over its own connection."""
+    def count_extra(self, length: int, waited_s: float) -> None:
+        """Count bytes that a reader has got over its own connection, for which it has waited this long so far."""
         self.extra_bytes += length
-        self._steer()
+        self._steer(min(waited_s, STEERING_S))
         self._spend(length)
 
-    def _steer(self) -> None:
+    def _steer(self, duration_s: float) -> None:
         if (now := time.monotonic()) > self._ends_at:
             self._top_speed, self._spent_until = 0, now + FIRST_DELAY_S if self.speed else 0.0
-        self._top_speed, self._ends_at = max(self.speed, self._top_speed), now + STEERING_S
+        self._top_speed, self._ends_at = max(self.speed, self._top_speed), max(self._ends_at, now + duration_s)
 
     def _spend(self, length: int) -> None:
         if self._top_speed:

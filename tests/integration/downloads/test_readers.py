@@ -4,9 +4,11 @@ The tests count downloaded bytes instead of seconds: a reader must get its part 
 """
 
 import asyncio
+import hashlib
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,6 +20,7 @@ from tests.support import nodes
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 from tests.support.servers import origin, torrent
+from tests.support.servers.scripted import Script, file, scripted
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
 
@@ -25,6 +28,13 @@ MB = 1_000_000
 SIZE = 60 * MB
 INDEX = SIZE - 100_000
 """Where the index of an MP4 file begins."""
+
+IN_ONE_PART = {"min-split-size": "1024M"}
+"""aria2 uses one connection, although the task allows more."""
+
+
+def zeros(size: int, rate: int) -> Script:
+    return lambda request: replace(file(request, bytes(size)), rate=rate)
 
 
 class Film(NamedTuple):
@@ -79,7 +89,7 @@ async def test_torrent_begins_with_start_and_index(cluster: Cluster, tmp_path: P
 
 @pytest.mark.parametrize(
     ("server", "options"),
-    [({"link": 2 * MB}, {}), ({}, {"max-download-limit": "2M"}), ({"rate": 2 * MB}, {"split": "1"})],
+    [({"link": 2 * MB}, {}), ({}, {"max-download-limit": "2M"}), ({"rate": 2 * MB}, IN_ONE_PART)],
     ids=["slow uplink", "speed limit", "one slow connection"],
 )
 async def test_player_gets_index_start_and_middle_first(
@@ -104,7 +114,7 @@ async def test_many_readers_cost_one_more_copy_and_count_as_traffic(cluster: Clu
 
     async with (
         origin.serving() as web,
-        downloading(cluster, web.url(path, rate=1000), options={"split": "1"}) as film,
+        downloading(cluster, web.url(path, rate=1000), options=IN_ONE_PART) as film,
     ):
         before = await used()
         await until(lambda: web.served[path] > 1000, "the download runs")
@@ -133,9 +143,24 @@ async def test_reader_neither_gets_a_new_version_nor_ends_the_download(cluster: 
         old = web.body(path)
         # The running response keeps the old version: only the reader's request is redirected.
         url = web.url(path, rate=3 * MB)
-        async with downloading(cluster, url, options={"split": "1"}) as film:
+        async with downloading(cluster, url, options=IN_ONE_PART) as film:
             web.expire(path, to=web.put("/new.mp4", bytes(size)))
             assert await film.read(size - 1000, size) == old[-1000:]
             [task] = await cluster.finished([film.task])
             assert web.requests["/new.mp4"] > 0
             assert (task["status"], task["attempt"]) == ("completed", 1)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"options": {"split": "1"}},
+        {"options": {"max-connection-per-server": "1"}},
+        {"options": IN_ONE_PART, "checksum": f"sha-256={hashlib.sha256(bytes(6 * MB)).hexdigest()}"},
+    ],
+    ids=["split", "per server", "checksum"],
+)
+async def test_reader_waits_if_task_has_a_limit_or_checksum(cluster: Cluster, fields: dict[str, Any]) -> None:
+    async with scripted(zeros(6 * MB, 3 * MB)) as web, downloading(cluster, f"{web.url}/film.mp4", **fields) as film:
+        assert await film.read(6 * MB - 1000, 6 * MB) == bytes(1000)
+        assert len(web.requests) == 1

@@ -16,6 +16,7 @@ from tests.integration.gateway.downloading import (
     check_all,
     content,
     ended,
+    first_error,
     wait_for,
 )
 from tests.support.nodes import Node
@@ -158,11 +159,59 @@ async def test_pasted_headers_about_the_transfer_are_dropped(node: Node, fields:
         await assert_downloads(node, f"{server.url}/x.txt", TEXT, max_attempts=1, **fields)
 
 
-async def test_archive_that_is_labeled_as_encoded_stays_compressed(node: Node) -> None:
-    archive = gzip.compress(TEXT)
-    headers = {"Content-Type": "application/x-gzip", "Content-Encoding": "gzip"}
-    async with scripted(lambda request: file(request, archive, headers)) as server:
-        await assert_downloads(node, f"{server.url}/x.tar.gz", archive)
+ARCHIVE = gzip.compress(TEXT)
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "out"),
+    [
+        ("x.tar.gz", ARCHIVE, None),
+        ("x.tar.gz", ARCHIVE, "x.tar.gz.bak"),
+        ("x.html.gz", gzip.compress(b"<html><title>Manual</title>"), None),
+        ("x.tar.gz.sha256", b"80" * 32 + b"  x.tar.gz\n", None),
+        ("empty.log", b"", None),
+    ],
+    ids=["archive", "renamed", "page", "plain", "empty"],
+)
+async def test_file_that_is_only_labeled_as_encoded_stays_as_it_is(
+    node: Node, name: str, body: bytes, out: str | None
+) -> None:
+    headers = {"Content-Type": HTML if "html" in name else "application/x-gzip", "Content-Encoding": "gzip"}
+    async with scripted(lambda request: file(request, body, headers)) as server:
+        await assert_downloads(node, f"{server.url}/{name}", body, out=out)
+
+
+async def test_encoded_file_continues_where_its_connection_breaks(node: Node) -> None:
+    encoded = gzip.compress(OLD, 1)
+
+    def script(request: Request) -> Response:
+        response = file(request, encoded, {"ETag": '"1"', "Content-Encoding": "gzip"})
+        response.cut = 1_500_000
+        return response
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/x.csv", OLD, max_attempts=1)
+
+
+@pytest.mark.parametrize(
+    ("status", "most", "size"), [(206, 900_000, len(OLD)), (206, 900_000, "*"), (200, len(OLD), "*")]
+)
+async def test_shortened_ranges_and_unknown_sizes_give_the_whole_file(
+    node: Node, status: int, most: int, size: int | str
+) -> None:
+    def script(request: Request) -> Response:
+        start = int(request.headers.get("Range", "bytes=0-").removeprefix("bytes=").partition("-")[0])
+        body = OLD[start : start + most]
+        headers = {"ETag": '"1"', "Content-Range": f"bytes {start}-{start + len(body) - 1}/{size}"}
+        return Response(status, headers, body) if body else Response(416)
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/f.bin", OLD, max_attempts=1)
+
+
+async def test_server_that_sends_only_the_first_part_fails(node: Node) -> None:
+    async with scripted(lambda _: Response(206, {"Content-Range": f"bytes 0-{len(SMALL) - 1}/*"}, SMALL)) as server:
+        assert "resuming" in await first_error(node, f"{server.url}/f.bin")
 
 
 PAGE = b"<!DOCTYPE html>\n<html><head><title>Link expired</title></head><body><p>Link expired.</p></body></html>"
@@ -204,9 +253,10 @@ async def test_error_page_needs_a_new_link_and_is_quoted(node: Node, name: str) 
     ],
     ids=["plain", "unknown length", "compressed"],
 )
-async def test_redirect_to_a_login_page_needs_a_new_link(node: Node, page: Response) -> None:
+@pytest.mark.parametrize("name", ["model.pth", "x.tar.gz"])
+async def test_redirect_to_a_login_page_needs_a_new_link(node: Node, page: Response, name: str) -> None:
     async with scripted(lambda request: page if request.path == "/login.html" else redirect("/login.html")) as server:
-        task = await ended(node, await add(node, f"{server.url}/model.pth"))
+        task = await ended(node, await add(node, f"{server.url}/{name}"))
     assert (task["status"], task["needs_link"]) == ("failed", True)
 
 

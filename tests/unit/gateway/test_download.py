@@ -1,0 +1,43 @@
+"""Readers that hardly read cost the download and other readers nothing."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, closing
+from pathlib import Path
+
+import pytest
+
+from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.gateway.steering import STEERING_S, Stream
+from tests.support.fakes.clock import FakeClock
+from tests.support.processes import until
+from tests.support.servers.scripted import file, scripted
+
+SIZE = 8_000_000
+
+
+@pytest.fixture
+async def download(network: Network, tmp_path: Path) -> AsyncIterator[GatewayDownload]:
+    async with scripted(lambda request: file(request, bytes(SIZE))) as server:
+        links = [f"{server.url}/f.bin"]
+        made = GatewayDownload(Session(network, FakeClock(), links, (), {}, ()), tmp_path, lambda: None)
+        made.add_file(links, FileSpec())
+        made.steering.speed = made.steering.size = SIZE
+        with closing(await made.answer(0, "", ByteRange())):
+            yield made
+
+
+async def test_reader_that_is_served_at_once_delays_no_connection(download: GatewayDownload) -> None:
+    assert [block async for block in download.read("f.bin", SIZE - 1, SIZE)] == [b"\0"]
+    async with asyncio.timeout(0.8 * STEERING_S):
+        await download.steering.pace(Stream("f.bin", 0, 0, 0), 1)
+
+
+async def test_stalled_readers_lose_their_connections(download: GatewayDownload) -> None:
+    async with aclosing(download.read("f.bin", 1, SIZE)) as one, aclosing(download.read("f.bin", 1, SIZE)) as other:
+        assert await anext(one) and await anext(other)
+        assert not download.steering.allows_extra_connection
+        await until(lambda: download.steering.allows_extra_connection, "another reader may ask", timeout=10)
