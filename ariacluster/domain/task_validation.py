@@ -203,6 +203,11 @@ def _fit_magnet(url: str) -> str:
     return "&".join(reversed(kept))
 
 
+def check_link(url: str) -> None:
+    """Raise `InvalidInput` unless a task could have this link."""
+    _url(url, "url")
+
+
 def _url(url: str, field: str) -> str:
     """Return the scheme. Raise `InvalidInput` if aria2 cannot download the URL."""
     if len(url) > MAX_URL_CHARS:

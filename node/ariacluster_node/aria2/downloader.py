@@ -269,7 +269,8 @@ class Aria2Downloader:
         self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
         downloads = await self._checked(downloads | self._broken)
         for failed in [one for one in downloads.values() if one.status == "error" and one.gid in self._running]:
-            downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
+            with self._guard(failed.gid):
+                downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
         return downloads
 
     @contextlib.contextmanager

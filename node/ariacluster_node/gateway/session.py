@@ -14,7 +14,9 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
+from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.pasted_links import clean_link
+from ariacluster.domain.task_validation import check_link
 from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
@@ -43,6 +45,11 @@ SUCCESSES = frozenset({200, 203, 206})
 """The other 2xx statuses come without the file: bot checks and exports that are not ready answer 202."""
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
+
+MAX_COOKIE_FOLDERS = 64
+
+MAX_SERVER_CHARS = 260
+"""The longest host name (RFC 1035, section 2.3.4), and a port."""
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
 """Defaults of the options `timeout` and `connect-timeout`. A TLS handshake gets the same time again."""
@@ -218,7 +225,7 @@ class Session:
         self._scheme = "https" if any(split(link).scheme == "https" for link in links) else "http"
         """The least that trusted hosts must speak."""
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
-        self._trusted = [*links, *(f"{self._scheme}://{host}" for host in hosts)]
+        self._links, self._trusted_hosts = links, [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
         self._cookies: aiohttp.CookieJar | None = None
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
@@ -226,7 +233,7 @@ class Session:
 
     def trusts(self, url: str) -> bool:
         """Return whether the server of `url` may get the secrets."""
-        return is_trusted(url, self._trusted)
+        return is_trusted(url, self._links) or is_trusted(url, self._trusted_hosts)
 
     def speaks_http(self, url: str) -> bool:
         """Return whether a link is fetched with HTTP, as FTP links are from an HTTP proxy."""
@@ -266,15 +273,13 @@ class Session:
 
     def _follow(self, url: str, location: str) -> str:
         """Return the target of a redirect (RFC 3986, section 5.2)."""
-        if split(location).scheme == "magnet":
-            raise Redirected(clean_link(location))
         try:
-            target = str(_parse(url).join(_parse(location.strip())))
-        except ValueError:
-            target = ""
-        if not split(target).host or split(target).scheme not in PORTS:
-            scheme = split(location).scheme[:20] or "?"
-            raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme))
+            is_magnet = split(location).scheme == "magnet"
+            target = clean_link(location) if is_magnet else str(_parse(url).join(_parse(location.strip())))
+            check_link(target)
+        except (ValueError, InvalidInput):
+            scheme = split(location).scheme[:20] or split(url).scheme
+            raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme)) from None
         if not self.speaks_http(target):
             raise Redirected(target)
         return target
@@ -349,12 +354,11 @@ class Session:
 
     def _login(self, link: str, url: str) -> bytes:
         """Return `USER:PASSWORD` for a request: from its address, its link, or the options. Empty if there is none."""
-        trusted = self.trusts(url)
-        login = split(url).login or (split(link).login if trusted or is_trusted(url, [link]) else None)
+        login = split(url).login or (split(link).login if is_trusted(url, [link, *self._trusted_hosts]) else None)
         if login:
             return unquote_to_bytes(login if ":" in login else f"{login}:")
         prefix = "ftp" if url.startswith("ftp:") else "http"
-        user = self.options.get(f"{prefix}-user") if trusted else None
+        user = self.options.get(f"{prefix}-user") if self.trusts(url) else None
         return f"{user}:{self.options.get(f'{prefix}-passwd', '')}".encode() if user else b""
 
     def _headers(self, link: str, url: str, parsed: URL) -> CIMultiDict[str]:
@@ -362,6 +366,7 @@ class Session:
         lines, referer = self._lines, self.options.get("referer", "")
         if referer == "*":
             referer = str(_parse(link).with_user(None).with_fragment(None))
+            referer = referer if is_trusted(url, [link]) else public_link(referer)
         if not self.trusts(url):
             lines, referer = list(public_headers(lines)), public_link(referer)
         given = ((name.strip(), value.strip()) for name, _, value in (line.partition(":") for line in lines))
@@ -369,7 +374,7 @@ class Session:
         for name, value in self._default_headers(referer, has_origin="Origin" in headers):
             if value:
                 headers.setdefault(name, value)
-        if self._cookies is not None and (received := self._cookies.filter_cookies(parsed)):
+        if self._cookies is not None and (received := self._cookies.filter_cookies(_shallow(parsed))):
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in received]
             headers["Cookie"] = "; ".join([*kept, *(f"{name}={one.coded_value}" for name, one in received.items())])
@@ -398,11 +403,18 @@ def name_of_server(url: str) -> str:
     return target.host if target.port == PORTS.get(target.scheme) else f"{target.host}:{target.port}"
 
 
+def _shallow(url: URL) -> URL:
+    """Return the address with no more folders than a cookie's path has. The cookie jar takes quadratic time for them."""
+    return url.with_path("/".join(url.raw_path.split("/", MAX_COOKIE_FOLDERS)[:MAX_COOKIE_FOLDERS]), encoded=True)
+
+
 def _parse(link: str) -> URL:
     """Parse a link, and encode only what can't be sent: any other change would break its signature. Raises `ValueError`."""
     scheme, slashes, rest = link.partition("//") if re.match(r"(?:[A-Za-z]+:)?//", link) else ("", "", link)
     authority = re.split(r"[/?#]", rest, maxsplit=1)[0] if slashes else ""
     tail = _UNSAFE.sub(lambda found: quote(found[0], errors="surrogateescape"), rest[len(authority) :])
     login, at, server = authority.rpartition("@")
+    if len(server) > MAX_SERVER_CHARS:
+        raise ValueError
     server = server.lower() if server.isascii() else URL(f"//{server}").raw_authority
     return URL(f"{scheme.lower()}{slashes}{login}{at}{server}{tail}", encoded=True)

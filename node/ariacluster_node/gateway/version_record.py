@@ -34,9 +34,12 @@ class VersionRecord:
     def load(self) -> None:
         """Read the folder. Blocking. Raises `OSError` or `Unavailable`."""
         with contextlib.suppress(FileNotFoundError):
-            controls = [entry for entry in list_tree(self.folder) if entry.name.endswith(SUFFIX)]
-            self.partial_files = {os.path.relpath(entry.path, self.folder).removesuffix(SUFFIX) for entry in controls}
-            if controls:
+            entries = {os.path.relpath(entry.path, self.folder): entry for entry in list_tree(self.folder)}
+            # aria2 writes the control files of a Metalink before it has any byte.
+            self.partial_files = {
+                name for name, entry in entries.items() if name + SUFFIX in entries and entry.stat().st_size
+            }
+            if VERSIONS in entries:
                 with (self.folder / VERSIONS).open("rb") as file:
                     for line in file.read(MAX_CONTROL_BYTES).splitlines():
                         with contextlib.suppress(msgspec.MsgspecError, UnicodeDecodeError):

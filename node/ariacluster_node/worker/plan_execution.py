@@ -200,11 +200,13 @@ class ActionRunner:
                 outcomes[task.id] = folder if faulty else [attempt_failed(task, IO_ERROR, folder.message)]
                 continue
             self._staging.entries[task.id] = StagingFolder(None)
-            (self._resumed.add if task.id in resumes else self._resumed.discard)(task.id)
+            self._resumed.discard(task.id)
             try:
-                ready.append(
-                    PreparedTask(task, folder, await self._current_file_name(task) if task.id in resumes else None)
-                )
+                name = None
+                if task.id in resumes:
+                    self._resumed.add(task.id)
+                    name = await self._current_file_name(task)
+                ready.append(PreparedTask(task, folder, name))
             except AriaClusterError as error:
                 outcomes[task.id] = error
         ready = [prepared for prepared in ready if self._replica.is_assigned_here(prepared.task)]
@@ -314,7 +316,7 @@ class ActionRunner:
             return [copy_failed(task, download)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
-        if download.error_code == retry.FILE_CHANGED:
+        if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:
             # A new attempt also ends the readers and copies that follow the old version.
             log.warning("file changed at origin", task=task.id)
             return [Withdraw(task.id, task.attempt, download.error_message, discard=True)]

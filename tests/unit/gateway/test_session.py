@@ -79,8 +79,9 @@ async def test_secrets_go_only_to_trusted_servers(network: Network, is_trusted: 
         trusted = other.address if is_trusted else ""
         await fetch(network, link, *headers, "Accept: a/b", http_user="ada", referer="*", trusted_hosts=trusted)
     first, second = home.requests[0].headers, other.requests[0].headers
-    for name in ("Authorization", "Cookie", "X-Token", "Referer"):
+    for name in ("Authorization", "Cookie", "X-Token"):
         assert (second.get(name) == first[name]) is is_trusted, name
+    assert second["Referer"] == f"{home.url}/x", "a host may be trusted by somebody who has not entered the link"
     assert is_trusted or ("secret" not in str(second) and "Authorization" not in second)
     assert (second["Accept"], second["Host"]) == ("a/b", other.address)
 

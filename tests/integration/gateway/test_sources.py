@@ -1,0 +1,137 @@
+"""Mirrors, Metalinks and redirects that lead to another file, or to somebody else, than before."""
+
+import base64
+import hashlib
+from collections.abc import Awaitable, Callable
+
+from ariacluster.domain.metalink import V4
+from tests.integration.gateway.downloading import (
+    LARGE,
+    MARKS,
+    SMALL,
+    add,
+    assert_downloads,
+    check_all,
+    content,
+    ended,
+    first_error,
+    small_file,
+    wait_for,
+)
+from tests.support.nodes import Node
+from tests.support.servers import ftp
+from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+
+pytestmark = MARKS
+
+OLD = LARGE[:4_000_000]
+NEW = OLD[:32_768] + LARGE[4_032_768:]
+"""It begins like the old version, as disk images do."""
+
+SLOW = {"split": "1", "max-download-limit": "800K"}
+
+
+def metalink(url: str, more: str = "", name: str = "f.bin") -> bytes:
+    return f'<metalink xmlns="{V4}"><file name="{name}">{more}<url>{url}</url></file></metalink>'.encode()
+
+
+async def change_during_pause(node: Node, task_id: str, change: Callable[[], object]) -> bytes | None:
+    """Return the content of the completed task; None if it has failed."""
+    await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
+    assert (await node.post(f"/tasks/{task_id}/pause"))[0] == 200
+    change()
+    await node.call("PATCH", f"/tasks/{task_id}", {"options": {"max-download-limit": None}})
+    await node.post(f"/tasks/{task_id}/resume")
+    task = await ended(node, task_id)
+    return await content(node, task) if task["status"] == "completed" else None
+
+
+async def metalink_lists_the_next_version(node: Node, new: bytes = NEW, *, has_size: bool = False) -> None:
+    versions = [OLD]
+
+    def serve(request: Request) -> Response:
+        if request.path == "/f.meta4":
+            size = f"<size>{len(versions[-1])}</size>" if has_size else ""
+            return Response(200, {}, metalink(f"{server.url}/{len(versions)}/f.bin", size))
+        return file(request, versions[-1], {"ETag": f'"{len(versions)}"'})
+
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/f.meta4", options=SLOW)
+        is_new = await change_during_pause(node, task_id, lambda: versions.append(new)) == new
+    assert is_new
+
+
+async def link_redirects_to_the_next_version_on_ftp(node: Node) -> None:
+    async with ftp.scripted(OLD) as one, ftp.scripted(NEW) as two:
+        two.replies["MDTM"] = "213 20210101000000"
+        targets = [f"{server.url.partition('/pub')[0]}/f.bin" for server in (two, one)]
+        async with scripted(lambda _: redirect(targets[-1])) as server:
+            task_id = await add(node, f"{server.url}/f.bin", options=SLOW)
+            is_new = await change_during_pause(node, task_id, targets.pop) == NEW
+    assert is_new
+
+
+async def ftp_mirror_has_another_file(node: Node) -> None:
+    async with ftp.scripted(OLD[::-1]) as other, scripted(lambda request: file(request, OLD)) as server:
+        urls = [f"{server.url}/f.bin", f"{other.url.partition('/pub')[0]}/f.bin"]
+        task = await ended(node, await add(node, urls=urls, options={"max-download-limit": "2M"}))
+    is_one_file = await content(node, task) in (OLD, OLD[::-1])
+    assert is_one_file
+
+
+async def hash_has_another_spelling(node: Node) -> None:
+    digest = f'<hash type="SHA512">{hashlib.sha512(b"another file").hexdigest()}</hash>'
+    async with scripted(small_file) as server:
+        document = base64.b64encode(metalink(f"{server.url}/f.bin", digest)).decode()
+        assert "checksum" in (await ended(node, await add(node, metalink=document)))["error_message"]
+
+
+async def test_sources_with_other_files_are_never_mixed(node: Node) -> None:
+    cases: dict[str, Callable[[Node], Awaitable[None]]] = {
+        "next version": metalink_lists_the_next_version,
+        "next size": lambda node: metalink_lists_the_next_version(node, NEW[:-5000], has_size=True),
+        "redirect to FTP": link_redirects_to_the_next_version_on_ftp,
+        "FTP mirror": ftp_mirror_has_another_file,
+        "hash": hash_has_another_spelling,
+    }
+    await check_all(lambda case: case(node), cases)
+
+
+async def test_metalink_mirror_may_redirect_to_ftp_or_label_its_file_as_html(node: Node) -> None:
+    async with (
+        ftp.scripted(SMALL) as target,
+        scripted(lambda _: redirect(target.url)) as redirecting,
+        scripted(lambda _: Response(200, {"Content-Type": "text/html"}, b"1.4.2\n")) as script,
+    ):
+        for server, body in ((redirecting, SMALL), (script, b"1.4.2\n")):
+            document = metalink(f"{server.url}/x", f"<size>{len(body)}</size>", "app.version")
+            task = await ended(node, await add(node, metalink=base64.b64encode(document).decode()))
+            assert await content(node, task) == body
+
+
+async def test_response_without_the_file_does_not_complete(node: Node) -> None:
+    async def check(case: tuple[Response, str]) -> None:
+        async with scripted(lambda _: case[0]) as server:
+            assert case[1] in await first_error(node, f"{server.url}/export.zip")
+
+    cases = {
+        "accepted": (Response(202, {}, b'{"status": "processing"}'), "status 202"),
+        "no content": (Response(204), "status 204"),
+        "blank page": (Response(200, {"Content-Type": "text/html"}), "web page"),
+        "long redirect": (redirect("/" + "a/" * 30_000, cookie="a=b; Path=/"), "can't be downloaded"),
+        "undecodable login": (
+            Response(head=b"HTTP/1.1 302 -\r\nContent-Length: 0\r\nLocation: ftp://caf\xe9:x@host/f\r\n\r\n"),
+            "can't be downloaded",
+        ),
+    }
+    await check_all(check, cases)
+
+
+async def test_secrets_in_a_link_do_not_follow_its_redirect_to_another_mirror(node: Node) -> None:
+    async with scripted(small_file, "127.0.0.2") as other, scripted(lambda _: redirect(f"{other.url}/x")) as own:
+        urls = [f"http://ann:secret@{own.address}/f.bin?token=secret", f"{other.url}/f.bin"]
+        options = {"split": "1", "uri-selector": "inorder", "referer": "*"}
+        await assert_downloads(node, "", urls=urls, options=options)
+    [request] = other.requests
+    assert (request.path, request.headers.get("Authorization")) == ("/x", None)
+    assert request.headers["Referer"] == f"{own.url}/f.bin"
