@@ -93,6 +93,7 @@ def test_finished_file_is_reused_only_with_proof(one: Version, other: Version, m
 async def test_last_whole_line_of_the_record_counts(tmp_path: Path) -> None:
     record = VersionRecord(tmp_path)
     (tmp_path / "x.aria2").touch()
+    (tmp_path / "x").write_bytes(b"part")
     await record.save("x", {"link": version('"1"')})
     await record.save("y", {"link": version('"2"')})
     (tmp_path / VERSIONS).write_bytes((tmp_path / VERSIONS).read_bytes()[:-5] + b"\xff")
