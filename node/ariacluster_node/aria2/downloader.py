@@ -384,6 +384,8 @@ class Aria2Downloader:
         # With this option, aria2 would give up a connection that waits for a reader's.
         steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
         steering.size = download.total
+        if job.connections:  # the server has a limit, and aria2 may use all of this task's share
+            steering.spare_connections = 0
         document = job.document if job.depth and not job.is_magnet else None
         download = replace(download, extra_bytes=steering.extra_bytes, document=document)
         if job.document is None and gateway.files:

@@ -164,3 +164,11 @@ async def test_reader_waits_if_task_has_a_limit_or_checksum(cluster: Cluster, fi
     async with scripted(zeros(6 * MB, 3 * MB)) as web, downloading(cluster, f"{web.url}/film.mp4", **fields) as film:
         assert await film.read(6 * MB - 1000, 6 * MB) == bytes(1000)
         assert len(web.requests) == 1
+
+
+async def test_reader_keeps_the_limit_of_the_server(cluster: Cluster) -> None:
+    async with scripted(zeros(6 * MB, 3 * MB)) as web:
+        assert (await cluster.nodes[0].call("PATCH", "/settings", {"origin_limits": {web.address: 1}}))[0] == 200
+        async with downloading(cluster, f"{web.url}/film.mp4") as film:
+            assert await film.read(6 * MB - 1000, 6 * MB) == bytes(1000)
+        assert len(web.requests) == 1
