@@ -312,9 +312,8 @@ class Aria2Downloader:
         job = running.job
         mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
         if redirects := {one.link: one.error.url for one in mirrors if isinstance(one.error, Redirected)}:
-            if any(
-                entry.status not in _ENDED for entry in family
-            ):  # wait for the other files, so that one restart is enough
+            # Wait for the other files, so that one restart is enough.
+            if any(entry.status not in _ENDED for entry in family):
                 return replace(failed, status="active", error_code=0, error_kind=None, error_message="")
             urls = () if job.document else tuple(redirects.values())[:1]
             job = replace(job, urls=urls, redirects={**job.redirects, **redirects}, depth=job.depth + 1)

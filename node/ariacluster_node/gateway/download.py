@@ -18,7 +18,7 @@ from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
 from ariacluster_node.gateway.session import Response, Session
-from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering, spare_connections
+from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
 from ariacluster_node.system.concurrency import Throttle
@@ -65,7 +65,7 @@ class GatewayDownload:
         self.token = secrets.token_hex(16)
         self.session = session
         self.record = VersionRecord(folder)
-        self.steering = Steering(throttles, spare_connections(session.options))
+        self.steering = Steering(throttles)
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""

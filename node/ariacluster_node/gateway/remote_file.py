@@ -133,9 +133,10 @@ class RemoteFile:
 
     @property
     def mirror_for_readers(self) -> Mirror | None:
-        """A link that readers may ask. With a checksum, validators are not compared, and nobody verifies a reader's bytes."""
+        """A link that readers may ask. A checksum is no substitute for a validator here: nobody verifies a reader's bytes."""
+        versions = self._versions or {}
         usable = (one for one in self.mirrors if one.allows_more_requests and not one.error)
-        return None if self._spec.has_checksum else next(usable, None)
+        return next((one for one in usable if versions[one.key].validator), None)
 
     async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
@@ -153,7 +154,12 @@ class RemoteFile:
                 self._note_change(mirror, error)
             raise
         mirror.error, self._has_sent = None, True
-        if not for_reader:
+        if for_reader:
+            seen = version_of(response.headers, response.extent.size, "", self._session.clock.now())
+            if compare((self._versions or {})[mirror.key], seen) is not Verdict.SAME:  # `_verify` trusts a checksum
+                response.close()
+                raise self._changed(mirror)
+        else:
             size = max((one.size for one in (self._versions or {}).values()), default=0)
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
         return response

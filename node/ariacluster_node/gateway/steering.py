@@ -9,11 +9,10 @@ If no connection is near a reader, the reader gets one of its own. aria2 downloa
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from ariacluster_node.state.origin_servers import DEFAULT_CONNECTIONS
 from ariacluster_node.system.concurrency import Throttle
 
 STEP_BYTES = 2 * 1024 * 1024
@@ -49,12 +48,6 @@ _SLICE_BYTES = 32 * 1024
 _CHECK_INTERVAL_S = 0.05
 
 
-def spare_connections(options: Mapping[str, str]) -> int:
-    """Return how many connections the options leave for readers. Users limit them so that a server doesn't ban them."""
-    split, limit = int(options.get("split", DEFAULT_CONNECTIONS)), options.get("max-connection-per-server")
-    return 0 if split == 1 else min(int(limit) - split, MAX_EXTRA_CONNECTIONS) if limit else MAX_EXTRA_CONNECTIONS
-
-
 @dataclass(eq=False, slots=True)
 class Stream:
     """A response to aria2 with the bytes of `file` from `start` on. It is not delayed before `free_until` (monotonic)."""
@@ -70,8 +63,8 @@ class Steering:
     no connection is delayed. `extra_bytes`: received over the connections of readers.
     `throttles`: the speed limits of the download and of the node. `spare_connections`: the most that readers may open."""
 
-    def __init__(self, throttles: Sequence[Throttle], spare_connections: int) -> None:
-        self.spare_connections = spare_connections
+    def __init__(self, throttles: Sequence[Throttle]) -> None:
+        self.spare_connections = MAX_EXTRA_CONNECTIONS
         self._throttles = throttles
         self.speed = self.size = self.extra_bytes = 0
         self._streams: set[Stream] = set()

@@ -25,9 +25,8 @@ MAX_DELETIONS = 500
 
 def content_hash(spec: TaskSpec) -> int:
     """Return a hash of the fields that decide which files the same links produce."""
-    links = (
-        spec.urls if KEEP_PAGE in spec.options else ()
-    )  # a new link leads to the same file, but not to the same page
+    # A new link leads to the same file, but not to the same page.
+    links = spec.urls if KEEP_PAGE in spec.options else ()
     request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items()), *links))
     return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1  # on the disk, 0 stands for no hash
 

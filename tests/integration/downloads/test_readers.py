@@ -29,7 +29,7 @@ SIZE = 60 * MB
 INDEX = SIZE - 100_000
 """Where the index of an MP4 file begins."""
 
-IN_ONE_PART = {"min-split-size": "1024M"}
+IN_ONE_PART = {"split": "1"}
 """aria2 uses one connection, although the task allows more."""
 
 
@@ -137,33 +137,20 @@ async def test_reader_waits_if_link_allows_one_request(cluster: Cluster, server:
         assert web.requests[path] == 1
 
 
-async def test_reader_neither_gets_a_new_version_nor_ends_the_download(cluster: Cluster) -> None:
+@pytest.mark.parametrize("has_checksum", [False, True])
+async def test_reader_neither_gets_a_new_version_nor_ends_the_download(cluster: Cluster, has_checksum: bool) -> None:
     size, path = 8 * MB, f"/bytes/{8 * MB}/film.mp4"
     async with origin.serving() as web:
         old = web.body(path)
         # The running response keeps the old version: only the reader's request is redirected.
         url = web.url(path, rate=3 * MB)
-        async with downloading(cluster, url, options=IN_ONE_PART) as film:
-            web.expire(path, to=web.put("/new.mp4", bytes(size)))
+        checksum = f"sha-256={hashlib.sha256(old).hexdigest()}" if has_checksum else None
+        async with downloading(cluster, url, options=IN_ONE_PART, checksum=checksum) as film:
+            web.expire(path, to=web.put("/new.mp4", old[:MB] + bytes(size - MB)))
             assert await film.read(size - 1000, size) == old[-1000:]
             [task] = await cluster.finished([film.task])
             assert web.requests["/new.mp4"] > 0
             assert (task["status"], task["attempt"]) == ("completed", 1)
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"options": {"split": "1"}},
-        {"options": {"max-connection-per-server": "1"}},
-        {"options": IN_ONE_PART, "checksum": f"sha-256={hashlib.sha256(bytes(6 * MB)).hexdigest()}"},
-    ],
-    ids=["split", "per server", "checksum"],
-)
-async def test_reader_waits_if_task_has_a_limit_or_checksum(cluster: Cluster, fields: dict[str, Any]) -> None:
-    async with scripted(zeros(6 * MB, 3 * MB)) as web, downloading(cluster, f"{web.url}/film.mp4", **fields) as film:
-        assert await film.read(6 * MB - 1000, 6 * MB) == bytes(1000)
-        assert len(web.requests) == 1
 
 
 async def test_reader_keeps_the_limit_of_the_server(cluster: Cluster) -> None:
