@@ -3,14 +3,21 @@
 import asyncio
 import contextlib
 import re
+import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import aiohttp
 from aiohttp.connector import Connection
 
 MAX_HEAD_BYTES = 64 * 1024
 """More than the headers of any real response."""
+
+MAX_INTERIM_HEADS = 10
+"""Responses with status 1xx before the real one. Real servers send one or two."""
+
+_MAX_FRAMING_BYTES = 8 * 1024
+"""Between two chunks, or after the last one."""
 
 _TLS_BUFFER_BYTES = 32 * 1024
 """Encrypted bytes that wait while aiohttp doesn't read. asyncio would keep 256 kB."""
@@ -19,7 +26,16 @@ _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
 _FIELD = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]*:[ \t]*+([^\0\r]*)\r*")
 _DIGEST = re.compile(rb"(?:^|,) ?(Digest .*)", re.IGNORECASE)
-_INTERIM = re.compile(rb"HTTP/\S+ +1\d\d")
+_STATUS = re.compile(rb"(?:HTTP|ICY)(\S*)[ \t]+([0-9]{3})(?![0-9])", re.IGNORECASE)
+_LENGTH = re.compile(rb"\s*\+?([0-9]{1,18})\s*")
+_COMPRESSION = re.compile(rb"gzip|deflate|compress|br|zstd")
+_FRAMING = re.compile(
+    rb"\r?\n[ \t]*+(?:0*+([0-9A-Fa-f]{1,15})[ \t]*+(?:;.*+)?\r?\n|0++[ \t]*+(?:;.*+)?\r?\n(?:[^\r\n].*+\n)*+\r?\n)"
+)
+"""The end of a chunk and the size of the next one; or, without a size, the last chunk and the trailers."""
+
+_MALFORMED = b"-"
+"""In place of a head: the parser reports it and closes the connection."""
 
 
 class LenientResponse(aiohttp.ClientResponse):
@@ -53,7 +69,7 @@ class LenientRequest(aiohttp.ClientRequest):
             raise aiohttp.ServerDisconnectedError
         if limit_tls_buffer := getattr(conn.transport, "set_read_buffer_limits", None):
             limit_tls_buffer(high=_TLS_BUFFER_BYTES)
-        conn.transport.set_protocol(response_filter := _ResponseFilter(conn.protocol))
+        conn.transport.set_protocol(response_filter := _ResponseFilter(conn.protocol, conn.transport))
         response = await super().send(conn)
         assert isinstance(response, LenientResponse)
         response_filter.response = weakref.ref(response)
@@ -61,30 +77,97 @@ class LenientRequest(aiohttp.ClientRequest):
 
 
 class _ResponseFilter(asyncio.Protocol):
-    """Sits between a connection and aiohttp's parser for one response, and drops malformed header lines."""
+    """Sits between a connection and aiohttp's parser, which gets exactly one response, and a well-formed one.
 
-    def __init__(self, parser: asyncio.Protocol) -> None:
+    The parser drops a good response if garbage follows it, and leaves its reader waiting forever after a malformed chunk.
+    """
+
+    def __init__(self, parser: asyncio.Protocol, transport: asyncio.Transport) -> None:
         self.response: Callable[[], LenientResponse | None] = lambda: None
-        self._parser = parser
+        self._parser, self._transport = parser, transport
         self._head: bytes | None = b""
+        self._interim_heads = 0
+        self._left = 0
+        """Bytes of the body or of the current chunk."""
+        self._framing: bytes | None = None
+        """The bytes since the end of a chunk. None if no chunk follows."""
 
     def data_received(self, data: bytes) -> None:
-        while self._head is not None and data:
+        head, data = (b"", data) if self._head is None else self._read_head(data)
+        if self._framing is None:
+            body = data[: self._left]
+            self._left -= len(body)
+            has_garbage = len(body) < len(data)
+        else:
+            body, has_garbage = self._read_chunks(self._framing + data)
+        if head or body:
+            self._parser.data_received(head + body)
+        if has_garbage and not self._transport.is_closing():
+            self._transport.abort()  # an unfinished body fails, and no other request gets the connection
+
+    def _read_head(self, data: bytes) -> tuple[bytes, bytes]:
+        """Return the head for the parser, once it is complete, and the bytes after it."""
+        while self._head is not None and self._interim_heads <= MAX_INTERIM_HEADS:
             # Only the new bytes are searched, and the two before them: a server may send one at a time.
-            searched = max(0, len(self._head) - 2)
-            received = self._head + data if self._head else data
-            if end := _END_OF_HEAD.search(received, searched):
-                head, data = received[: end.start()].lstrip(), received[end.end() :]
-                self._head = b"" if _INTERIM.match(head) else None
-                if self._head is None:
-                    data = b"\r\n".join([*_valid_lines(head), b"", data])
-            elif len(received) > MAX_HEAD_BYTES or not b"HTTP/".startswith(received[:9].lstrip()[:5]):
-                data, self._head = received, None  # the parser reports it
-            else:
+            received = self._head + data
+            if not (end := _END_OF_HEAD.search(received, max(0, len(self._head) - 2))):
+                start = received[:9].lstrip()[:3].upper()
+                if len(received) > MAX_HEAD_BYTES or not (b"HTTP".startswith(start) or b"ICY".startswith(start)):
+                    break
                 self._head = received
-                return
-        if data:
-            self._parser.data_received(data)
+                return b"", b""
+            head, data = received[: end.start()].lstrip(), received[end.end() :]
+            status = _STATUS.match(head)
+            if status and not status[2].startswith(b"1"):
+                self._head = None
+                return self._normalize(status, head), data
+            if head and not status:
+                break
+            self._head, self._interim_heads = b"", self._interim_heads + 1
+        self._head = None
+        return _MALFORMED, b""
+
+    def _normalize(self, status: re.Match[bytes], head: bytes) -> bytes:
+        """Return the head with its well-formed fields, each once, and note how the body ends (RFC 9112, section 6.3)."""
+        lines = _FOLD.sub(b" ", head).split(b"\n")[1:]
+        fields = dict.fromkeys((found[1].lower(), found[2]) for line in lines if (found := _FIELD.fullmatch(line)))
+        kept = [b"HTTP/1.%d %b -" % (status[1] == b"/1.1", status[2])]
+        codings, lengths = b"", set[int]()
+        for name, value in fields:
+            if name == b"transfer-encoding":
+                codings += b"," + value.lower()
+            elif name == b"content-length":
+                lengths.update(int(found[1]) if (found := _LENGTH.fullmatch(one)) else -1 for one in value.split(b","))
+            elif name == b"www-authenticate" and (digest := _DIGEST.search(value)):
+                kept.insert(1, name + b": " + digest[1])  # aiohttp reads only the first challenge
+            else:
+                kept.append(name + b": " + value)
+        if _COMPRESSION.search(codings):
+            return _MALFORMED  # nothing would decode the file
+        if b"chunked" in codings:
+            self._framing = b"\n"
+            kept.append(b"transfer-encoding: chunked")
+        elif len(lengths) > 1 or -1 in lengths:
+            return _MALFORMED
+        else:
+            self._left = min(lengths, default=sys.maxsize)
+            kept += (b"content-length: %d" % length for length in lengths)
+        return b"\r\n".join([*kept, b"\r\n"])
+
+    def _read_chunks(self, data: bytes) -> tuple[bytes, bool]:
+        """Return the content as one chunk, and whether garbage follows it (RFC 9112, section 7.1)."""
+        parts, at, view = [], 0, memoryview(data)
+        while True:
+            parts.append(part := view[at : at + self._left])
+            at, self._left = at + len(part), self._left - len(part)
+            if not (framing := _FRAMING.match(data, at)) or not framing[1]:
+                break
+            at, self._left = framing.end(), int(framing[1], 16)
+        size, rest = sum(map(len, parts)), data[framing.end() if framing else at :]
+        has_garbage = len(rest) > (0 if framing else _MAX_FRAMING_BYTES)
+        self._framing = None if framing or has_garbage else rest
+        last = b"0\r\n\r\n" if framing else b""
+        return b"".join([b"%x\r\n" % size, *parts, b"\r\n", last]) if size else last, has_garbage
 
     def eof_received(self) -> bool | None:
         return self._parser.eof_received()
@@ -99,22 +182,3 @@ class _ResponseFilter(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._parser.resume_writing()
-
-
-def _valid_lines(head: bytes) -> Iterator[bytes]:
-    """Yield the status line and the well-formed fields, each once. Chunks take precedence over a length (RFC 9112, 6.3)."""
-    status, *lines = _FOLD.sub(b" ", head).split(b"\n")
-    fields = dict.fromkeys((found[1].lower(), found[2]) for line in lines if (found := _FIELD.fullmatch(line)))
-    codings = b",".join(value for name, value in fields if name == b"transfer-encoding").lower()
-    is_chunked, is_compressed = (
-        b"chunked" in codings,
-        any(name in codings for name in (b"gzip", b"deflate", b"compress")),
-    )
-    # Nothing would decode the file. The parser refuses a response without a status.
-    yield b"-" if is_compressed else status.rstrip(b"\r")
-    for name, value in fields:
-        if name == b"www-authenticate" and (digest := _DIGEST.search(value)):
-            yield name + b": " + digest[1]  # aiohttp reads only the first challenge
-    for name, value in fields:
-        if name != (b"content-length" if is_chunked else b"transfer-encoding"):
-            yield name + b": " + value

@@ -3,10 +3,14 @@
 import asyncio
 import base64
 import gzip
+import http.client
+import io
 import socket
 import ssl
 import struct
 from contextlib import closing
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -21,6 +25,7 @@ from tests.support.processes import until
 from tests.support.servers.scripted import Response, listening, redirect, scripted
 
 OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 
 
 def session(network: Network, link: str, *headers: str, **options: str) -> Session:
@@ -127,6 +132,12 @@ GARBAGE = {
     "length": OK + b"Content-Length: x\r\n\r\n",
     "two lengths": OK + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nab",
     "chunk": OK + b"Transfer-Encoding: chunked\r\n\r\nxyz\r\n",
+    "list of lengths": OK + b"Content-Length: 2, 1\r\n\r\nab",
+    "negative length": OK + b"Content-Length: -1\r\n\r\nab",
+    "long chunk": CHUNKED + b"3\r\nbody\r\n0\r\n\r\n",
+    "half a last chunk": CHUNKED + b"4\r\nbody\r\n0",
+    "interim flood": b"HTTP/1.1 100 Continue\r\n\r\n" * 11 + OK + b"\r\n",
+    "flood after empty lines": b"\r\n\r\n" + b"HTTP/1.1 100 Continue\r\n\r\n" * 11 + OK + b"\r\n",
     "no range": b"HTTP/1.1 206 OK\r\nContent-Length: 0\r\n\r\n",
     "no location": b"HTTP/1.1 302 Found\r\nContent-Length: 0\r\n\r\n",
     "half": OK + b"Content-",
@@ -153,29 +164,79 @@ TOLERATED = {
     "length twice": OK + b"Content-Length: 4\r\ncontent-length: 4\r\n\r\nbody",
     "long line": OK + b"X: " + b"a" * 20_000 + b"\r\n\r\nbody",
     "chunks and length": OK + b"Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n0\r\n\r\n",
+    "spaces in the status": b"HTTP/1.1  200\r\n\r\nbody",
+    "version 2": b"HTTP/2 200\r\n\r\nbody",
+    "shoutcast": b"ICY 200 OK\r\n\r\nbody",
+    "equal lengths": OK + b"Content-Length: 4, 4\r\nContent-Length: 4 \r\n\r\nbody",
+    "after the length": OK + b"Content-Length: 4\r\n\r\nbody<!-- cached -->",
+    "after the chunks": CHUNKED + b"4\r\nbody\r\n0\r\n\r\n<!-- cached -->",
+    "two codings": OK + b"Transfer-Encoding: chunked, identity\r\n\r\n4\r\nbody\r\n0\r\n\r\n",
+    "odd chunks": CHUNKED + b"01; a=b\r\nb\r\n2 \nod\n1\r\ny\r\n00;c\r\nContent-Length: 4\r\nno colon\r\n\r\n",
     "no coding": OK + b"Transfer-Encoding: binary\r\nContent-Length: 4\r\n\r\nbody",
 }
 
 
-class Recorder(asyncio.Protocol):
+class Recorder(asyncio.Protocol, asyncio.Transport):
     received = b""
 
     def data_received(self, data: bytes) -> None:
         self.received += data
 
+    def is_closing(self) -> bool:
+        return True
+
 
 @pytest.mark.parametrize("raw", TOLERATED.values(), ids=TOLERATED)
 async def test_odd_head_is_read_wherever_it_is_split(network: Network, raw: bytes) -> None:
-    def filtered(*parts: bytes) -> bytes:
-        response_filter = _ResponseFilter(recorder := Recorder())
+    def filtered(*parts: bytes) -> tuple[str, bytes]:
+        response_filter = _ResponseFilter(recorder := Recorder(), recorder)
         for part in parts:
             response_filter.data_received(part)
-        return recorder.received
+        connection: Any = SimpleNamespace(makefile=lambda _: io.BytesIO(recorder.received))
+        with http.client.HTTPResponse(connection) as response:
+            response.begin()
+            return str(response.headers), response.read()
 
     async with scripted(lambda _: Response(head=raw)) as server:
         assert await fetch(network, server.url) == b"body"
     splits = {filtered(raw[:at], raw[at:]) for at in range(min(len(raw), 200))}
     assert splits == {filtered(*(bytes([byte]) for byte in raw))} == {filtered(raw)}
+
+
+@pytest.mark.parametrize("size", [4, 2_000_000])
+@pytest.mark.parametrize("is_chunked", [False, True])
+@pytest.mark.parametrize("extra", [b"", OK + b"Content-Length: 1\r\n\r\nx"], ids=["clean", "extra"])
+async def test_connection_is_reused_only_after_a_clean_end(
+    network: Network, size: int, is_chunked: bool, extra: bytes
+) -> None:
+    body, connections = b"body" * (size // 4), []
+    chunks = CHUNKED + b"%x\r\n%b\r\n0\r\n\r\n" % (size, body)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connections.append(writer)
+        while await reader.readuntil(b"\r\n\r\n"):
+            writer.write((chunks if is_chunked else OK + b"Content-Length: %d\r\n\r\n%b" % (size, body)) + extra)
+
+    async with listening(serve) as address:
+        assert [await fetch(network, f"http://{address}/") == body for _ in range(2)] == [True, True]
+    assert len(connections) == (2 if extra else 1)
+
+
+async def test_malformed_chunk_ends_the_body(network: Network) -> None:
+    has_head = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(CHUNKED)
+        await has_head.wait()
+        writer.write(b"no chunk" * 2000)
+        await reader.read()
+
+    async with listening(serve) as address, asyncio.timeout(10):
+        link = f"http://{address}/"
+        with closing(await session(network, link).get(link, {})) as response:
+            has_head.set()
+            with pytest.raises(GatewayError):
+                await anext(response.blocks())
 
 
 @pytest.mark.parametrize("is_read_late", [False, True])
