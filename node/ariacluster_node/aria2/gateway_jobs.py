@@ -72,6 +72,7 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
             options["out"] = staging_name(name)  # otherwise the gateway's response has the name
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
+        download.has_ftp_login = "ftp-user" in options or "ftp-passwd" in options
     return prepared
 
 
@@ -100,10 +101,17 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         except InvalidInput as error:
             raise GatewayError(BAD_TORRENT, error.message) from None
 
+    def address_of_torrent(link: str) -> str:
+        if split(link).scheme == "magnet":
+            return _magnet_for_aria2(link, download)
+        return (
+            download.add_handler(link, send_torrent) if download.session.speaks_http(link) else download.add_link(link)
+        )
+
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
         seen[file.name] += 1
         spec = FileSpec(file.name, file.size, verifies and file.checksum is not None, f"{seen[file.name]}/{file.name}")
-        torrents = {link: download.add_handler(link, send_torrent) for link in file.documents if _is_http(link)}
+        torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
 

@@ -17,7 +17,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.errors import GatewayError, UnconfirmedMirror
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, Mirror, ReadVersion, RemoteFile
-from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.gateway.session import Response, Session, name_of_server
 from ariacluster_node.gateway.steering import STALL_S, STEP_BYTES, Steering
 from ariacluster_node.gateway.version_record import VersionRecord
 from ariacluster_node.state import retry
@@ -69,6 +69,8 @@ class GatewayDownload:
         self.files: list[RemoteFile] = []
         self.ftp_links: list[str] = []
         """FTP and SFTP links. Without any, aria2 gets no tunnel."""
+        self.has_ftp_login = False
+        """aria2 has the task's login, which it sends to every FTP or SFTP server."""
         self.ftp_servers: dict[Address, bool] = {}
         """Whether each has begun a transfer."""
         self.ftp_data_routes: dict[Address, Route] = {}
@@ -79,6 +81,8 @@ class GatewayDownload:
         self._on_change = on_change
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
+        self._delays: dict[str, tuple[float, GatewayError]] = {}
+        """By server of a web seed or tracker: the loop time until which it has asked not to be contacted, and its error."""
         self._ftp_files: dict[tuple[Address, tuple[bytes, ...]], list[tuple[RemoteFile, Mirror]]] = {}
 
     # -- addresses. These methods may run in a thread before aria2 has the download. -------------------------------------
@@ -179,10 +183,15 @@ class GatewayDownload:
                 block = block[length:]
 
     async def _forward(self, link: str, wanted: ByteRange) -> Reply:
+        now, server = asyncio.get_running_loop().time, name_of_server(link)
+        if (delay := self._delays.get(server)) and now() < delay[0]:
+            raise delay[1].with_traceback(None)
         try:
             response = await self.session.get(link, wanted.headers)
         except GatewayError as error:
             self.other_error = error
+            if error.retry_after:
+                self._delays[server] = now() + error.retry_after / 1000, error
             raise
         if response.extent.start != wanted.start:
             response.close()

@@ -9,12 +9,14 @@ import socket
 import struct
 
 from ariacluster.domain.url_parser import Url, split
+from ariacluster.messages import message
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.network import Route
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.gateway.versions import Version
+from ariacluster_node.state import retry
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
 
@@ -31,6 +33,10 @@ async def run_tunnel(
     session, target = download.session, split(f"ftp://{server}")
     address = target.host, target.port
     data_route = download.ftp_data_routes.get(address)
+    # aria2 may learn of further servers after it has got the login: those in the torrent of a Metalink.
+    is_trusted = data_route or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
+    if download.has_ftp_login and not is_trusted:
+        raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
     try:
         route = data_route or await session.network.route(target, session.options, session.local_servers)
         server_reader, server_writer = await session.network.open_stream(route, target, session.connect_timeout)
