@@ -191,10 +191,13 @@ class Response:
         assert self._inflater is not None
         while True:
             await asyncio.sleep(0)  # a few bytes may expand to gigabytes
-            if self._inflater.eof and self._compressed:  # gzip may have several members
+            # gzip may have several members. Browsers ignore anything else that a script prints after it.
+            if self._inflater.eof and self._compressed.startswith(b"\x1f"):
                 self._inflater = zlib.decompressobj(wbits=47)
-            block = b"" if self._inflater.eof else self._inflater.decompress(self._compressed, MAX_BLOCK_BYTES)
-            if self._compressed:
+            if self._inflater.eof:
+                block = self._compressed = b""
+            else:
+                block = self._inflater.decompress(self._compressed, MAX_BLOCK_BYTES)
                 self._compressed = self._inflater.unused_data or self._inflater.unconsumed_tail
             if block:
                 return block
@@ -275,7 +278,7 @@ class Session:
         """Return the target of a redirect (RFC 3986, section 5.2)."""
         try:
             is_magnet = split(location).scheme == "magnet"
-            target = clean_link(location) if is_magnet else str(_parse(url).join(_parse(location.strip())))
+            target = clean_link(location) if is_magnet else _resolve(url, location.strip())
             check_link(target)
         except (ValueError, InvalidInput):
             scheme = split(location).scheme[:20] or split(url).scheme
@@ -401,6 +404,11 @@ def name_of_server(url: str) -> str:
     """Return the host of a link, with its port unless that is the usual one."""
     target: Url = split(url)
     return target.host if target.port == PORTS.get(target.scheme) else f"{target.host}:{target.port}"
+
+
+def _resolve(base: str, reference: str) -> str:
+    target = _parse(base).join(_parse(reference))
+    return str(target.join(target.relative()))  # yarl removes dot segments only from a relative reference
 
 
 def _shallow(url: URL) -> URL:

@@ -181,6 +181,18 @@ async def test_file_that_is_only_labeled_as_encoded_stays_as_it_is(
         await assert_downloads(node, f"{server.url}/{name}", body, out=out)
 
 
+async def test_redirect_with_dots_leads_to_gzip_members_with_a_newline_after_them(node: Node) -> None:
+    body = gzip.compress(SMALL[:100]) + gzip.compress(SMALL[100:]) + b"\n"
+
+    def script(request: Request) -> Response:
+        if request.path == "/x.csv":
+            return file(request, body, {"Content-Encoding": "gzip"})
+        return redirect(f"{server.url}/a/../x.csv")
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/get", max_attempts=1)
+
+
 async def test_encoded_file_continues_where_its_connection_breaks(node: Node) -> None:
     encoded = gzip.compress(OLD, 1)
 
