@@ -4,12 +4,11 @@ import os
 import ssl
 
 import aiohttp
-import aiohttp_socks
-import python_socks
 
 from ariacluster.domain.task import FailureKind
 from ariacluster.messages import message
 from ariacluster_node.gateway.proxies import Proxy
+from ariacluster_node.gateway.proxy_handshakes import TunnelRefused
 from ariacluster_node.state import retry
 
 GIVE_UP = 599
@@ -33,15 +32,6 @@ _BY_STATUS = {
 } | dict.fromkeys((521, 522, 523, 524), (retry.BAD_RESPONSE, _BUSY, "failure.gateway"))
 """The codes are those that aria2 has for these statuses, because its clients know them."""
 
-_PROXY_UNREACHABLE = (
-    aiohttp.ClientProxyConnectionError,
-    aiohttp_socks.ProxyConnectionError,
-    aiohttp_socks.ProxyTimeoutError,
-    python_socks.ProxyConnectionError,
-    python_socks.ProxyTimeoutError,
-)
-_PROXY_REFUSALS = (aiohttp.ClientHttpProxyError, aiohttp_socks.ProxyError, python_socks.ProxyError)
-
 _SERVER_IS_DOWN = frozenset({502, 503, 504, 3, 4, 5, 6})
 """Replies of a proxy that can't reach the server: HTTP statuses, and those of RFC 1928, section 6."""
 
@@ -50,7 +40,7 @@ _CLOSED = (ConnectionResetError, ConnectionAbortedError, BrokenPipeError, ssl.SS
 _SERVER_FAULT = "TLSV1_ALERT_INTERNAL_ERROR"
 """The one TLS alert that is unrelated to the client (RFC 8446, section 6.2). Overloaded servers send it."""
 
-LIBRARY_ERRORS = (aiohttp.ClientError, OSError, ValueError, EOFError, *_PROXY_UNREACHABLE, *_PROXY_REFUSALS)
+LIBRARY_ERRORS = (aiohttp.ClientError, OSError, ValueError, EOFError)
 """The errors that a link, a server or a proxy can cause in the libraries."""
 
 
@@ -99,49 +89,52 @@ def proxy_error(proxy: Proxy, code: int, reason: str) -> GatewayError:
     return GatewayError(code, message("failure.proxy", proxy=_name_of(proxy), reason=reason, source=proxy.source))
 
 
+def unreachable_error(error: BaseException, host: str, proxy: Proxy | None) -> GatewayError:
+    """Return the error for a failed TCP connection: to the proxy, or else to the server."""
+    code = retry.NO_CONNECTION
+    return proxy_error(proxy, code, _detail(error)) if proxy else host_error(code, host, error)
+
+
+def tunnel_error(error: BaseException, host: str, proxy: Proxy) -> GatewayError:
+    """Return the error for a proxy that has accepted the TCP connection, but has opened no tunnel."""
+    if isinstance(error, TunnelRefused):
+        code = retry.NO_CONNECTION if error.reply in _SERVER_IS_DOWN else retry.UNKNOWN_ERROR
+        reason = "proxy.no_server" if error.reply in _SERVER_IS_DOWN else "proxy.refused"
+        return proxy_error(proxy, code, message(reason, host=host, reply=str(error.reply)))
+    failure = translate(error, host, proxy)
+    if not isinstance(error, TimeoutError):  # a silent proxy may be waiting for the server
+        failure.message = proxy_error(proxy, failure.code, _detail(error)).message
+    return failure
+
+
 def translate(error: BaseException, host: str, proxy: Proxy | None = None) -> GatewayError:
     """Return one of `LIBRARY_ERRORS` as a `GatewayError`. `host`: the server of the request, as users know it.
 
+    With a `proxy`, either may be at fault, so both are named.
     The texts of the libraries are not used, because they may contain the secrets of a link.
     """
-    cause: BaseException = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
-    if isinstance(error, _PROXY_REFUSALS) and proxy:
-        reply = getattr(error, "status", None) or getattr(error, "error_code", None)
-        code = retry.NO_CONNECTION if reply in _SERVER_IS_DOWN else retry.UNKNOWN_ERROR
-        reason = "proxy.no_server" if reply in _SERVER_IS_DOWN else "proxy.refused"
-        return proxy_error(proxy, code, message(reason, host=host, reply=str(reply or "-")))
-    if proxy and _happened_at(proxy, error):
-        direct = translate(cause, _name_of(proxy)) if isinstance(cause, ssl.SSLError) else None
-        return proxy_error(proxy, direct.code if direct else retry.NO_CONNECTION, _detail(cause))
-    if isinstance(cause, ssl.SSLCertVerificationError):
+    if isinstance(error, ssl.SSLCertVerificationError):
         code, status = retry.UNTRUSTED_CERTIFICATE, GIVE_UP
-    elif isinstance(cause, _CLOSED) or getattr(cause, "reason", "") == _SERVER_FAULT:
+    elif isinstance(error, _CLOSED) or getattr(error, "reason", "") == _SERVER_FAULT:
         code, status = retry.UNKNOWN_ERROR, TRY_AGAIN
-    elif isinstance(error, aiohttp.ClientConnectorSSLError | ssl.SSLError):
+    elif isinstance(error, ssl.SSLError):
         code, status = retry.TLS_MISMATCH, GIVE_UP
-    elif isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
-        code, status = retry.NO_CONNECTION, GIVE_UP
     elif isinstance(error, aiohttp.ClientResponseError | ValueError):
         code, status = retry.BAD_RESPONSE, GIVE_UP
     else:
         code, status = retry.TIMEOUT if isinstance(error, TimeoutError) else retry.UNKNOWN_ERROR, TRY_AGAIN
-    return host_error(code, host, cause, status=status)
+    failure = host_error(code, host, error, status=status)
+    if proxy:
+        failure.message = message(
+            "failure.via_proxy", error=failure.message, proxy=_name_of(proxy), source=proxy.source
+        )
+    return failure
 
 
 def host_error(code: int, host: str, cause: BaseException, *, status: int = GIVE_UP) -> GatewayError:
     """Return the usual error of a code, with the server's name and the system's reason."""
     text = message("failure.at_host", error=retry.CAUSES[code].message, host=host, detail=_detail(cause))
     return GatewayError(code, text, status=status)
-
-
-def _happened_at(proxy: Proxy, error: BaseException) -> bool:
-    """Return whether the connection to the proxy itself has failed."""
-    if isinstance(error, (*_PROXY_UNREACHABLE, aiohttp.ConnectionTimeoutError)):
-        return True
-    return isinstance(error, aiohttp.ClientSSLError) and (error.host, error.port) == (
-        proxy.host.strip("[]"),
-        proxy.port,
-    )
 
 
 def _name_of(proxy: Proxy) -> str:
@@ -153,7 +146,7 @@ def _detail(error: BaseException) -> str:
     if isinstance(error, ssl.SSLError):
         words = getattr(error, "verify_message", "") or getattr(error, "reason", "") or "TLS"
         return words.replace("_", " ").lower() if words.isupper() else words
-    if isinstance(error, TimeoutError | aiohttp_socks.ProxyTimeoutError):
+    if isinstance(error, TimeoutError):
         return "detail.timeout"
     if isinstance(error, aiohttp.ClientResponseError | ValueError):
         return "detail.malformed"

@@ -39,7 +39,9 @@ async def run_tunnel(
         raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
     try:
         route = data_route or await session.network.route(target, session.options, session.local_servers)
-        server_reader, server_writer = await session.network.open_stream(route, target, session.connect_timeout)
+        server_reader, server_writer = await session.network.open_stream(
+            route, target, session.connect_timeout, session.timeout
+        )
     except GatewayError as error:
         download.ftp_errors[address] = error
         raise

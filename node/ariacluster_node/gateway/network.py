@@ -5,30 +5,37 @@ connection uses, after the name lookup.
 """
 
 import asyncio
+import contextlib
 import socket
 import ssl
 from asyncio import sslproto
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import aiohappyeyeballs
 import aiohttp
 import certifi
 import structlog
-from aiohttp.abc import AbstractResolver, ResolveResult
-from aiohttp_socks import ProxyConnector
-from python_socks import ProxyType
-from python_socks.async_.asyncio.v2 import Proxy as Tunneler
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.tracing import Trace
 
 from ariacluster.domain.errors import ConfigError
-from ariacluster.domain.url_parser import Url
+from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import ip_of, is_local, is_own_name, is_this_machine
-from ariacluster_node.gateway.errors import LIBRARY_ERRORS, GatewayError, host_error, proxy_error, translate
+from ariacluster_node.gateway.errors import (
+    LIBRARY_ERRORS,
+    GatewayError,
+    proxy_error,
+    translate,
+    tunnel_error,
+    unreachable_error,
+)
 from ariacluster_node.gateway.lenient_http import MAX_HEAD_BYTES, LenientRequest, LenientResponse
 from ariacluster_node.gateway.proxies import Proxy, ProxySettings
+from ariacluster_node.gateway.proxy_handshakes import TunnelRefused, request_tunnel
 from ariacluster_node.state.retry import LOCAL_SERVER, NO_CONNECTION, UNKNOWN_HOST
 
 log = structlog.get_logger()
@@ -45,7 +52,10 @@ MAX_HOSTS = 1024
 MAX_LOOKUPS = 8
 
 MAX_POOLS = 1024
-"""Each SOCKS proxy has its own pool. Beyond this number, the one that was used longest ago is closed."""
+"""Each proxy has its own pool. Beyond this number, the one that was used longest ago is closed."""
+
+MAX_REUSED = 512
+"""Connections that may stay open between requests. One Metalink can name thousands of servers."""
 
 LOOKUP_TIMEOUT_S = 11.0
 """Enough for the system to try a second and a third name server."""
@@ -59,14 +69,7 @@ MIN_BLOCK_BYTES, MAX_BLOCK_BYTES = 16 * 1024, 256 * 1024
 ALL_BLOCKS_BYTES = 8 * 1024 * 1024
 """The blocks of all connections together. Up to six of each are on their way to aria2."""
 
-_PROXY_TYPES = {
-    "http": ProxyType.HTTP,
-    "https": ProxyType.HTTP,
-    "socks4": ProxyType.SOCKS4,
-    "socks4a": ProxyType.SOCKS4,
-    "socks5": ProxyType.SOCKS5,
-    "socks5h": ProxyType.SOCKS5,
-}
+_PROXY_SCHEMES = frozenset({"http", "https", "socks4", "socks4a", "socks5", "socks5h"})
 
 
 class Reach(Enum):
@@ -89,6 +92,8 @@ class Route(NamedTuple):
     proxy: Proxy | None
     reach: Reach
     addresses: list[str]
+    destination: str = ""
+    """The server's name or address for the proxy."""
 
 
 class Network:
@@ -114,7 +119,8 @@ class Network:
         self._check_certificate = check_certificate
         self._tls = _create_tls_context(ca_file, check_certificate) if ca_file else None
         self._loading_certificates = asyncio.Lock()
-        self._pools: dict[Reach | tuple[Proxy | None, str], aiohttp.ClientSession] = {}
+        self._pools: dict[tuple[Proxy | None, Reach], aiohttp.ClientSession] = {}
+        self._reused: list[socket.socket] = []
         self._lookups: dict[str, tuple[float, asyncio.Task[list[str]]]] = {}
         """When each lookup began (loop time), and its result."""
         self._lookup_slots = asyncio.Semaphore(MAX_LOOKUPS)
@@ -145,16 +151,22 @@ class Network:
         usual = self.usual_reach
         if (proxy := self.proxy_for(target, options, local_servers)) is None:
             is_permitted = usual is not Reach.ANY and f"{target.host}:{target.port}" in local_servers
-            reach = Reach.THIS_MACHINE if is_permitted else usual
-            return Route(None, reach, await self.addresses(target.host, reach))
+            return await self._resolve(target, None, Reach.THIS_MACHINE if is_permitted else usual)
         # Other names are for the proxy to look up.
         if is_own_name(target.host) or ip_of(target.host.rstrip(".")):
             _within(usual, target.host, ["127.0.0.1" if is_own_name(target.host) else target.host.rstrip(".")])
-        if proxy.scheme not in _PROXY_TYPES or not proxy.host:
+        if proxy.scheme not in _PROXY_SCHEMES or not proxy.host:
             raise proxy_error(proxy, NO_CONNECTION, "proxy.invalid")
-        reach = Reach.ANY if proxy.of_node else usual
+        return await self._resolve(target, proxy, Reach.ANY if proxy.of_node else usual)
+
+    async def _resolve(self, target: Url, proxy: Proxy | None, reach: Reach) -> Route:
+        if proxy is None:
+            return Route(None, reach, await self.addresses(target.host, reach))
+        destination = target.host
+        if proxy.scheme in ("socks4", "socks5"):  # IPv4 first, because many proxies have nothing else
+            destination = min(await self.addresses(target.host, self.usual_reach), key=lambda address: ":" in address)
         try:
-            return Route(proxy, reach, await self.addresses(proxy.host, reach))
+            return Route(proxy, reach, await self.addresses(proxy.host, reach), destination)
         except GatewayError as error:
             raise proxy_error(proxy, error.code, error.message) from None
 
@@ -187,58 +199,76 @@ class Network:
                 self._tls = await asyncio.to_thread(_create_tls_context, None, self._check_certificate)
         return self._tls
 
-    def pool(self, reach: Reach) -> aiohttp.ClientSession:
-        """Return the shared client for direct connections and HTTP proxies."""
-        if reach not in self._pools:
-            connector = _Connector(resolver=_CheckedResolver(self, reach), use_dns_cache=False, limit=0)
-            self._pools[reach] = _create_client(connector)
-        return self._pools[reach]
-
-    async def tunneling_pool(self, route: Route) -> aiohttp.ClientSession:
-        """Return the shared client whose connections are tunnels through the route's proxy."""
+    async def pool(self, route: Route) -> aiohttp.ClientSession:
+        """Return the shared client for a route. It tunnels through the proxy, unless a request has the argument `proxy`."""
         if len(self._pools) > MAX_POOLS:
-            await self._pools.pop(next(key for key in self._pools if isinstance(key, tuple))).close()
-        arguments = await self._tunnel_arguments(route)
-        key = route.proxy, arguments["host"]
-        known = self._pools.pop(key) if key in self._pools else None
-        self._pools[key] = known or _create_client(ProxyConnector(**arguments, limit=0))
+            await self._pools.pop(next(key for key in self._pools if key[0])).close()
+        key = route.proxy, route.reach
+        self._pools[key] = self._pools.pop(key) if key in self._pools else _create_client(_Connector(self, *key))
         return self._pools[key]
 
     async def open_stream(
-        self, route: Route, target: Url, timeout: float
+        self, route: Route, target: Url, connect_timeout: float, timeout: float, *, tunnels: bool = True
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Open a TCP connection within `timeout` seconds. Raises `GatewayError`."""
-        server = f"{target.host}:{target.port}"
+        """Open a TCP connection. A proxy then has `timeout` seconds to answer. Raises `GatewayError`."""
+        proxy, server = route.proxy, f"{target.host}:{target.port}"
+        port = proxy.port if proxy else target.port
+        infos = [(_family(one), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (one, port)) for one in route.addresses]
         try:
-            if route.proxy:
-                tunneler = Tunneler(**await self._tunnel_arguments(route))
-                stream = await tunneler.connect(target.host.strip("[]"), target.port, timeout=timeout)
-                return stream.reader, stream.writer
-            infos = [
-                (_family(one), socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (one, target.port))
-                for one in route.addresses
-            ]
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(connect_timeout):
                 connected = await aiohappyeyeballs.start_connection(infos, happy_eyeballs_delay=NEXT_ADDRESS_AFTER_S)
-            return await asyncio.open_connection(sock=connected)
+            reader, writer = await asyncio.open_connection(sock=connected)
         except LIBRARY_ERRORS as error:
-            failure = translate(error, server, route.proxy) if route.proxy else host_error(NO_CONNECTION, server, error)
-            raise failure from None
+            raise unreachable_error(error, server, proxy) from None
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(writer.transport.abort)
+            if proxy:
+                try:
+                    async with asyncio.timeout(timeout):
+                        if proxy.scheme == "https":
+                            await writer.start_tls(await self.tls_context(), **_handshake(proxy.host, timeout))
+                        if tunnels:
+                            await request_tunnel(proxy, route.destination, target.port, reader, writer)
+                except (*LIBRARY_ERRORS, TunnelRefused) as error:
+                    raise tunnel_error(error, server, proxy) from None
+            on_failure.pop_all()
+        return reader, writer
 
-    async def _tunnel_arguments(self, route: Route) -> dict[str, Any]:
-        proxy = route.proxy
-        assert proxy is not None
-        has_tls = proxy.scheme == "https"
-        return {
-            "proxy_type": _PROXY_TYPES[proxy.scheme],
-            # The library would look the name up again. With TLS it needs the name, and the certificate proves it.
-            "host": proxy.host.strip("[]") if has_tls else min(route.addresses, key=lambda address: ":" in address),
-            "port": proxy.port,
-            "username": proxy.user or None,
-            "password": proxy.password or None,
-            "rdns": proxy.scheme in ("socks4a", "socks5h"),
-            "proxy_ssl": await self.tls_context() if has_tls else None,
-        }
+    async def connect(
+        self, request: aiohttp.ClientRequest, proxy: Proxy | None, reach: Reach, timeouts: aiohttp.ClientTimeout
+    ) -> ResponseHandler:
+        """Open a connection for aiohttp, whose own way has one timeout for TCP and TLS. Raises `GatewayError`."""
+        target, loop = split(str(request.url.origin())), asyncio.get_running_loop()
+        route, timeout = await self._resolve(target, proxy, reach), timeouts.sock_read
+        assert timeouts.sock_connect is not None
+        assert timeout is not None
+        tls = await self.tls_context() if request.is_ssl() else None
+        reader, writer = await self.open_stream(
+            route, target, timeouts.sock_connect, timeout, tunnels=not request.proxy
+        )
+        protocol, transport = _Protocol(loop), cast(asyncio.Transport, writer.transport)
+        protocol.writer = writer
+        try:
+            if reader.at_eof() or transport.is_closing():
+                raise ConnectionResetError
+            if tls is None:
+                transport.set_protocol(protocol)
+            else:
+                async with asyncio.timeout(timeout):  # `start_tls` closes the transport if it fails
+                    secured = await loop.start_tls(transport, protocol, tls, **_handshake(target.host, timeout))
+                if secured is None:
+                    raise ConnectionResetError
+                transport = secured
+        except LIBRARY_ERRORS as error:
+            transport.abort()
+            raise translate(error, request.url.host_port_subcomponent or target.host, proxy) from None
+        protocol.connection_made(transport)
+        self._reused = [one for one in self._reused if one.fileno() != -1]
+        if len(self._reused) >= MAX_REUSED:
+            protocol.force_close()  # after its first response
+        elif connected := transport.get_extra_info("socket"):
+            self._reused.append(connected)
+        return protocol
 
 
 def _within(reach: Reach, host: str, addresses: list[str]) -> list[str]:
@@ -252,27 +282,28 @@ def _family(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
+def _handshake(host: str, timeout: float) -> dict[str, Any]:
+    """Return the arguments for `start_tls`. Its timeout must not come first, because it looks like a closed connection."""
+    return {"server_hostname": host.strip("[]").rstrip("."), "ssl_handshake_timeout": timeout + 1}
+
+
+class _Protocol(ResponseHandler):
+    writer: asyncio.StreamWriter
+    """Would close the connection if it were collected."""
+
+
 class _Connector(aiohttp.TCPConnector):
     allowed_protocol_schema_set = frozenset({"http", "https", "ftp"})  # an HTTP proxy can fetch FTP links
 
+    def __init__(self, network: Network, proxy: Proxy | None, reach: Reach) -> None:
+        super().__init__(limit=0)
+        self._network, self._proxy, self._reach = network, proxy, reach
 
-class _CheckedResolver(AbstractResolver):
-    """Gives aiohttp only checked addresses. It doesn't ask for IP addresses, which `Network.route` has checked before."""
-
-    def __init__(self, network: Network, reach: Reach) -> None:
-        self._network = network
-        self._reach = reach
-
-    async def resolve(
-        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
-    ) -> list[ResolveResult]:
-        return [
-            ResolveResult(hostname=host, host=one, port=port, family=_family(one), proto=0, flags=socket.AI_NUMERICHOST)
-            for one in await self._network.addresses(host, self._reach)
-        ]
-
-    async def close(self) -> None:
-        """Do nothing: the lookups belong to the network."""
+    async def _create_connection(
+        self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
+    ) -> ResponseHandler:
+        """aiohttp documents this method for subclasses."""
+        return await self._network.connect(req, self._proxy, self._reach, timeout)
 
 
 def _create_client(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
@@ -293,6 +324,7 @@ def _create_tls_context(ca_file: Path | None, check_certificate: bool) -> ssl.SS
     context = ssl.create_default_context()
     context.load_verify_locations(certifi.where())
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA is enough
     context.set_ciphers("DEFAULT")  # Python's list lacks those of older servers
     context.set_alpn_protocols(["http/1.1"])
     if not check_certificate:

@@ -84,7 +84,7 @@ class HttpOriginProbe:
                 return False
             with contextlib.suppress(GatewayError):
                 route = await self._network.route(target, spec.options, local_servers)
-                _, writer = await self._network.open_stream(route, target, ANSWER_TIMEOUT_S)
+                _, writer = await self._network.open_stream(route, target, ANSWER_TIMEOUT_S, ANSWER_TIMEOUT_S)
                 writer.transport.abort()
                 return False
         return bool(servers)

@@ -30,6 +30,7 @@ from ariacluster_node.gateway.errors import (
 )
 from ariacluster_node.gateway.lenient_http import LenientResponse
 from ariacluster_node.gateway.network import MAX_BLOCK_BYTES, Network, Route
+from ariacluster_node.gateway.proxy_handshakes import login_headers
 from ariacluster_node.gateway.response_headers import Extent, extent_of, retry_after_of
 from ariacluster_node.state import retry
 from ariacluster_node.system.clock import Clock
@@ -52,7 +53,7 @@ MAX_SERVER_CHARS = 260
 """The longest host name (RFC 1035, section 2.3.4), and a port."""
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 60, 8
-"""Defaults of the options `timeout` and `connect-timeout`. A TLS handshake gets the same time again."""
+"""Defaults of the options `timeout` and `connect-timeout`. The latter is for TCP only, not for TLS or a proxy's answer."""
 
 HEAD_BYTES = 1024
 """The first bytes of a file show whether it is a page, and tell most versions apart."""
@@ -329,28 +330,19 @@ class Session:
         # As in aria2 and curl, Basic (RFC 7617) is sent unasked: some servers answer 404 without it.
         if login and digest is None and "Authorization" not in headers:
             headers = CIMultiDict(headers, Authorization=f"Basic {base64.b64encode(login).decode()}")
-        if proxy and (proxy.is_socks or (url.scheme == "http" and self.options.get("proxy-method") == "tunnel")):
-            client = await self.network.tunneling_pool(route)
-        else:
-            client = self.network.pool(route.reach)
-            if proxy:
-                proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
-                # aiohttp encodes them as Latin-1, but proxies expect the bytes of UTF-8, which curl sends.
-                user, password = (
-                    text.encode(errors="replace").decode("latin-1") for text in (proxy.user, proxy.password)
-                )
-                proxy_url = proxy_url.with_user(user).with_password(password) if user else proxy_url
-        has_tls = url.scheme == "https" or (proxy is not None and proxy.scheme == "https")
+        tunnels = url.scheme == "https" or self.options.get("proxy-method") == "tunnel"
+        if proxy and not proxy.is_socks and not tunnels:
+            proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
+            headers = headers.copy()
+            headers.update(login_headers(proxy))
+        client = await self.network.pool(route)
         return await client.request(
             method,
             url,
             headers=headers,
             allow_redirects=False,
             proxy=proxy_url,
-            ssl=await self.network.tls_context() if has_tls else True,
-            timeout=aiohttp.ClientTimeout(
-                connect=2 * self.connect_timeout, sock_connect=self.connect_timeout, sock_read=self.timeout
-            ),
+            timeout=aiohttp.ClientTimeout(sock_connect=self.connect_timeout, sock_read=self.timeout),
             read_bufsize=self.network.block_bytes * 5 // 8,  # aiohttp pauses at twice this, so not after every block
             middlewares=(digest,) if digest else (),
         )

@@ -92,7 +92,7 @@ async def test_dead_proxy_is_named_with_the_place_of_its_setting(tmp_path: Path)
 @pytest.mark.parametrize("has_tls", [False, True], ids=["to http", "to https"])
 @pytest.mark.parametrize("scheme", ["http", "https", "socks5h", "socks4a"])
 async def test_proxy_of_a_task_is_used(node: Node, tls: ssl.SSLContext, scheme: str, has_tls: bool) -> None:
-    login = {"socks4a": "", "socks5h": "me:p/@ss"}.get(scheme, "me:p/@ß€")
+    login = "" if scheme == "socks4a" else "me:p/@ß€"
     async with (
         scripted(small_file, tls=tls if has_tls else None) as server,
         proxying(login, tls if scheme == "https" else None) as proxy,

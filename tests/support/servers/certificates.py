@@ -11,8 +11,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 
-def own_certificate(path: Path, *host_names: str) -> ssl.SSLContext:
-    """Write a new certificate to `path` (PEM). Return the context of a server that uses it."""
+def own_certificate(path: Path, *host_names: str, issuer: str = "") -> ssl.SSLContext:
+    """Write a new certificate to `path` (PEM). Return the context of a server that uses it.
+
+    `issuer`: the name of a CA that nobody knows, so that the certificate is not a root.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     # Of several trusted certificates with one name, OpenSSL tries only the first.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, path.name)])
@@ -21,7 +24,7 @@ def own_certificate(path: Path, *host_names: str) -> ssl.SSLContext:
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
-        .issuer_name(name)
+        .issuer_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, issuer or path.name)]))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=1))

@@ -2,20 +2,17 @@
 
 import errno
 import ssl
-from unittest.mock import Mock
 
 import aiohttp
 import pytest
 
 from ariacluster.domain.task import FailureKind
 from ariacluster.messages import to_text
-from ariacluster_node.gateway.errors import GIVE_UP, TRY_AGAIN, status_error, translate
+from ariacluster_node.gateway.errors import GIVE_UP, TRY_AGAIN, status_error, translate, unreachable_error
 from ariacluster_node.state import retry
 
 ORIGIN, LINK = FailureKind.ORIGIN, FailureKind.LINK
 THROTTLED, UNREACHABLE = FailureKind.THROTTLED, FailureKind.UNREACHABLE
-
-KEY = Mock(host="one.example", port=443)
 
 
 @pytest.mark.parametrize(
@@ -54,17 +51,9 @@ def test_status_that_is_no_error_does_not_reach_aria2() -> None:
 @pytest.mark.parametrize(
     ("error", "code", "kind", "status"),
     [
-        (aiohttp.ClientConnectorError(KEY, OSError(errno.ECONNREFUSED, "")), retry.NO_CONNECTION, UNREACHABLE, GIVE_UP),
-        (aiohttp.ClientConnectorError(KEY, OSError(errno.EHOSTUNREACH, "")), retry.NO_CONNECTION, UNREACHABLE, GIVE_UP),
-        (aiohttp.ConnectionTimeoutError("secret"), retry.NO_CONNECTION, UNREACHABLE, GIVE_UP),
-        (aiohttp.ClientConnectorSSLError(KEY, ssl.SSLError()), retry.TLS_MISMATCH, ORIGIN, GIVE_UP),
-        (
-            aiohttp.ClientConnectorCertificateError(KEY, ssl.SSLCertVerificationError()),
-            retry.UNTRUSTED_CERTIFICATE,
-            ORIGIN,
-            GIVE_UP,
-        ),
-        (aiohttp.ClientConnectorError(KEY, ConnectionResetError()), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
+        (ssl.SSLError(), retry.TLS_MISMATCH, ORIGIN, GIVE_UP),
+        (ssl.SSLCertVerificationError(), retry.UNTRUSTED_CERTIFICATE, ORIGIN, GIVE_UP),
+        (ConnectionResetError(), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
         (aiohttp.ServerDisconnectedError("secret"), retry.UNKNOWN_ERROR, ORIGIN, TRY_AGAIN),
         (aiohttp.SocketTimeoutError("secret"), retry.TIMEOUT, ORIGIN, TRY_AGAIN),
         (aiohttp.InvalidURL("http://one.example/?secret"), retry.BAD_RESPONSE, ORIGIN, GIVE_UP),
@@ -74,4 +63,13 @@ def test_status_that_is_no_error_does_not_reach_aria2() -> None:
 def test_connection_error_has_a_code_and_no_secret(error: Exception, code: int, kind: FailureKind, status: int) -> None:
     typed = translate(error, "one.example")
     assert (typed.code, typed.kind, typed.status) == (code, kind, status)
+    assert "one.example" in to_text(typed.message) and "secret" not in typed.message
+
+
+@pytest.mark.parametrize(
+    "error", [OSError(errno.ECONNREFUSED, ""), OSError(errno.EHOSTUNREACH, ""), TimeoutError("secret")]
+)
+def test_server_without_a_connection_is_unreachable(error: Exception) -> None:
+    typed = unreachable_error(error, "one.example", None)
+    assert (typed.code, typed.kind, typed.status) == (retry.NO_CONNECTION, UNREACHABLE, GIVE_UP)
     assert "one.example" in to_text(typed.message) and "secret" not in typed.message

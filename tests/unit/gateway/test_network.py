@@ -1,0 +1,112 @@
+"""Connections: who looks up names, how long each phase may take, and whom an error names."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from ariacluster.domain.url_parser import split
+from ariacluster.messages import to_text
+from ariacluster_node.gateway import network as network_module
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.proxies import ProxySettings
+from ariacluster_node.state import retry
+from tests.support.processes import until
+from tests.support.servers.certificates import own_certificate
+from tests.support.servers.proxies import proxying, relay
+from tests.support.servers.scripted import Response, listening, scripted
+from tests.unit.gateway.test_session import fetch
+
+ADDRESSES = {"files.test": ["2001:db8::1", "192.0.2.1"], "other.test": ["192.0.2.1"], "own.test": ["127.0.0.1"]}
+
+
+async def look_up(host: str) -> list[str]:
+    return ADDRESSES.get(host, [])
+
+
+@pytest.fixture
+async def secure(tmp_path: Path) -> AsyncIterator[str]:
+    """The address of an HTTPS server, whose certificate `ca.pem` is not a root."""
+    tls = own_certificate(tmp_path / "ca.pem", "files.test", issuer="root")
+    async with scripted(lambda _: Response(body=b"file"), tls=tls) as server:
+        yield server.address
+
+
+@pytest.fixture
+async def trusting(secure: str, tmp_path: Path) -> AsyncIterator[Network]:
+    network = Network(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
+    yield network
+    await network.close()
+
+
+async def test_trusted_certificate_needs_no_root(trusting: Network, secure: str) -> None:
+    assert await fetch(trusting, f"https://{secure}/") == b"file"
+
+
+@pytest.mark.parametrize("scheme", ["socks4", "socks5"])
+async def test_socks_proxy_gets_a_checked_address(secure: str, tmp_path: Path, scheme: str) -> None:
+    port = secure.partition(":")[2]
+    async with proxying() as proxy:
+        network = Network(look_up, proxies=ProxySettings(f"{scheme}://{proxy.address}"), ca_file=tmp_path / "ca.pem")
+        assert await fetch(network, f"https://files.test:{port}/") == b"file"
+        codes = {"own": retry.LOCAL_SERVER, "unknown": retry.UNKNOWN_HOST, "other": retry.UNTRUSTED_CERTIFICATE}
+        for name, code in codes.items():
+            with pytest.raises(GatewayError) as caught:
+                await fetch(network, f"https://{name}.test:{port}/")
+            assert caught.value.code == code
+        target = split(f"ftp://files.test:{port}")
+        _, writer = await network.open_stream(await network.route(target, {}, ()), target, 5, 5)
+        writer.transport.abort()
+        await network.close()
+    assert proxy.hosts == ["192.0.2.1"] * 3
+
+
+@pytest.mark.parametrize("scheme", ["", "http", "socks5h"])
+async def test_handshake_may_outlast_the_connect_timeout(trusting: Network, secure: str, scheme: str) -> None:
+    async def delay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await asyncio.sleep(1.2 if scheme != "http" else 2.2)
+        from_server, to_server = await asyncio.open_connection(*(proxy.address if scheme else secure).split(":"))
+        with closing(to_server):
+            await asyncio.gather(relay(reader, to_server), relay(from_server, writer))
+
+    async with proxying() as proxy, listening(delay) as slow:
+        link, option = (f"https://{secure}/", f"{scheme}://{slow}") if scheme else (f"https://{slow}/", "")
+        assert await fetch(trusting, link, connect_timeout="1", all_proxy=option) == b"file"
+
+
+@pytest.mark.parametrize("scheme", ["http", "socks5h"])
+async def test_error_blames_the_proxy_only_for_its_own_fault(trusting: Network, scheme: str) -> None:
+    async def hang(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+        await reader.read()
+
+    async def hang_up(reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+        await reader.read(1000)
+
+    async def error_behind(address: str) -> str:
+        with pytest.raises(GatewayError) as caught:
+            await fetch(trusting, f"https://{server}/", timeout="1", all_proxy=f"{scheme}://{address}")
+        text = to_text(caught.value.message)
+        assert address in text
+        return text
+
+    async with listening(hang) as server, proxying() as healthy, listening(hang) as silent, listening(hang_up) as rude:
+        *unclear, clear = await asyncio.gather(*map(error_behind, (healthy.address, silent, rude)))
+    assert all(text.startswith(f"The request to {server} failed") for text in unclear), unclear
+    assert clear.startswith(f"The proxy {rude} failed")
+
+
+async def test_idle_connections_are_limited(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(network_module, "MAX_REUSED", 2)
+    closed: list[bytes] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx")
+        closed.append(await reader.read())
+
+    async with listening(serve) as address:
+        await asyncio.gather(*(fetch(network, f"http://{address}/") for _ in range(5)))
+        await until(lambda: len(closed) == 3, "all but two connections to close")
