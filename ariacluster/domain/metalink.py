@@ -112,9 +112,11 @@ def with_links(data: bytes, links_for: Callable[[MetalinkFile], Mapping[str, str
         links = links_for(file)
         for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
             link.text = links.get((link.text or "").strip(), link.text)
-        for digest in element.iterfind(".//{*}hash[@type]"):
-            digest.set("type", _hash_type(digest.attrib["type"]))
-            digest.text = (digest.text or "").strip().lower()
+        if file.checksum:
+            # aria2 silently ignores a hash in another spelling or place, so it gets the checksum as it expects it.
+            space, (kind, _, digest) = element.tag.removesuffix("file"), file.checksum.partition("=")
+            parent = ElementTree.SubElement(element, f"{space}verification") if V3 in space else element
+            ElementTree.SubElement(parent, f"{space}hash", type=kind).text = digest
     return ElementTree.tostring(root, encoding="unicode").encode()
 
 
@@ -237,7 +239,8 @@ class _Reader:
             case "file", "metaurl" if attributes.get("mediatype") == "torrent":
                 self._documents.append((_rank(attributes), len(self._documents), text))
             case ("file", "hash") | ("verification", "hash"):
-                kind = _hash_type(attributes.get("type", ""))
+                kind = attributes.get("type", "").lower()
+                kind = f"sha-{kind[3:]}" if kind.startswith("sha") and kind[3:].isdigit() else kind
                 if DIGESTS.get(kind) == len(text) and set(text.lower()) <= set("0123456789abcdef"):
                     self._digests[kind] = text.lower()
 
@@ -265,12 +268,6 @@ class _Reader:
             )
         )
         self._begin()
-
-
-def _hash_type(name: str) -> str:
-    """Return the name as aria2 knows it. It silently ignores other spellings."""
-    kind = name.lower()
-    return f"sha-{kind[3:]}" if kind.startswith("sha") and kind[3:].isdigit() else kind
 
 
 def _rank(attributes: dict[str, str]) -> int:

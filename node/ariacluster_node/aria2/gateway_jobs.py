@@ -115,7 +115,9 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
 
-    return metalink.with_links(job.document.data, addresses_of)
+    data = metalink.with_links(job.document.data, addresses_of)
+    download.record.remove_partial_files(keep=seen)  # an earlier version of the Metalink may have listed others
+    return data
 
 
 def _is_http(link: str) -> bool:

@@ -29,6 +29,7 @@ from ariacluster_node.aria2.status import Entry
 from ariacluster_node.gateway.remote_file import METALINK_NAME
 from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
 from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
+from ariacluster_node.storage.safe_paths import remove
 
 log = structlog.get_logger()
 
@@ -88,8 +89,18 @@ def check_completed(jobs: Sequence[Aria2Job]) -> list[Fault | Aria2Job | None]:
 def _check(job: Aria2Job) -> Fault | Aria2Job | None:
     try:
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
-        if (name := _new_file(found)) and (followed := _follow_document(job, job.folder / name)):
+        followed = _follow_document(job, job.folder / name) if (name := _new_file(found)) else None
+        if job.linked_document and job.document is None and not isinstance(followed, Aria2Job):
+            if name:  # the link has expired, and this is the page that says so
+                (job.folder / name).unlink()
+            return job.with_stored_document()
+        if followed:
             return followed
+        if (
+            job.document is None and not job.is_magnet
+        ):  # folders are left from a Metalink that the link has led to before
+            for folder in (one for one, is_file in found.items() if not is_file):
+                remove(job.folder / folder)
         if VERSIONS in found:
             (job.folder / VERSIONS).unlink()
     except (FileNotFoundError, NotADirectoryError):

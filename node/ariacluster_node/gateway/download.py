@@ -162,9 +162,11 @@ class GatewayDownload:
                     self._on_change()
                 raise
 
-        return _reply(
-            response, blocks(), {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(file.name, '')}"}
-        )
+        disposition = f"attachment; filename*=UTF-8''{quote(file.name, '')}"
+        reply = _reply(response, blocks(), {"Content-Disposition": disposition})
+        # After a response without a length, aria2 ignores all lengths, and would take a broken connection for the end.
+        file.is_chunked |= reply.length is None
+        return reply._replace(length=None) if file.is_chunked else reply
 
     async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the file that aria2 is about to get fits the bytes that it has."""

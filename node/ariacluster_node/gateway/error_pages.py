@@ -97,7 +97,7 @@ def summary_of(head: bytes, media_type: str) -> str:
     head = _as_utf8(head, media_type)
     page = "" if _FILE_CONTENT.search(head) else head.decode(errors="replace")
     text = found[1] if (found := _TITLE.search(page)) and found[1].strip() else _MARKUP.sub(" ", page)
-    words = " ".join(html.unescape(text).split())
+    words = " ".join(html.unescape(" ".join(text.split())[:MESSAGE_BYTES]).split())
     sentence = "".join(filter(str.isprintable, _SENTENCE_END.split(words, 1)[0][:MAX_TEXT_CHARS]))
     return sentence or media_type or "…"
 

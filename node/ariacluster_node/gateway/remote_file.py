@@ -120,6 +120,8 @@ class RemoteFile:
         self.name = spec.name
         self.final_name = self.page = self.validator = ""
         self.change: GatewayError | None = None
+        self.is_chunked = False
+        """aria2 has got a response without a length."""
         self._session = session
         self._record = record
         self._spec = spec
@@ -260,7 +262,8 @@ class RemoteFile:
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         assert self._versions is not None
-        if self._versions.get(mirror.key) != (seen := replace(seen, links=self._session.links_hash)):
+        seen = replace(seen, links=self._session.links_hash, server=name_of_server(mirror.link))
+        if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
                 await self._record.save(self._spec.key or self.name, self._versions)
@@ -349,10 +352,15 @@ class RemoteFile:
         if known and not self._spec.has_checksum:
             return await self._compare(mirror, known, seen, ask_again)
         first = known or min(self._versions.values(), key=lambda one: one.date)
-        # Validators don't count if aria2 verifies the content, or if the user claims that a new link has the same file.
-        if self._spec.has_checksum or all(one.links != self._session.links_hash for one in self._versions.values()):
-            return await self._compare(mirror, Version(size=first.size, head=first.head), seen, ask_again)
-        kept = await self._compare(mirror, Version(size=first.size, head=first.head, date=first.date), seen, ask_again)
+        content = Version(size=first.size, head=first.head)
+        if self._spec.has_checksum:  # aria2 verifies the rest
+            return await self._compare(mirror, content, seen, ask_again)
+        if all(one.links != self._session.links_hash for one in self._versions.values()):
+            # The user claims that a new link has the same file. Only the same server can contradict that, by its date.
+            date = first.strong_date if first.server == name_of_server(mirror.link) else ""
+            known = replace(content, last_modified=date, date=first.date if date else 0)
+            return await self._compare(mirror, known, seen, ask_again)
+        kept = await self._compare(mirror, replace(content, date=first.date), seen, ask_again)
         await self._admit(mirror, first, seen, ask_again)
         return kept
 

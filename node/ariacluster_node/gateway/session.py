@@ -97,6 +97,7 @@ class Response:
         self._reopen: Reopen | None = None
         self._inflater: zlib._Decompress | None = None
         self._first = self._compressed = b""
+        self._min_size = 0
 
     @property
     def head_hash(self) -> str:
@@ -142,6 +143,8 @@ class Response:
             size = size or known_size or None
             self._stop = size and max(start + length, min(stop or size, size))
             self.extent = Extent(start, self._stop and self._stop - start, size)
+        elif length is None:
+            self._min_size = known_size  # a closed connection looks like the end of the body
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
@@ -149,7 +152,7 @@ class Response:
         while left != 0 and (block := block or await self._read()):
             yield block[:left]
             left, block = None if left is None else max(0, left - len(block)), b""
-        if left:
+        if left or self._position < self._min_size:
             raise translate(EOFError(), name_of_server(self.url))
 
     def close(self) -> None:

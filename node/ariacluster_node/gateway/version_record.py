@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+from collections.abc import Container
 from pathlib import Path
 
 import msgspec
@@ -44,6 +45,16 @@ class VersionRecord:
                     for line in file.read(MAX_CONTROL_BYTES).splitlines():
                         with contextlib.suppress(msgspec.MsgspecError, UnicodeDecodeError):
                             name, self.versions[name] = _LINE.decode(line)
+
+    def remove_partial_files(self, keep: Container[str]) -> None:
+        """Delete the other partial files, and the folders that this empties. Blocking. Raises `OSError`."""
+        for name in [name for name in self.partial_files if name not in keep and (self.folder / name).is_file()]:
+            self.partial_files.remove(name)
+            for path in (name, name + SUFFIX):
+                (self.folder / path).unlink()
+            with contextlib.suppress(OSError):
+                for parent in Path(name).parents[:-1]:
+                    (self.folder / parent).rmdir()
 
     async def save(self, name: str, versions: Versions) -> None:
         """Record the versions of a file. If the disk refuses that, it refuses the file's bytes, too."""

@@ -24,7 +24,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a response says about its file. Unknown fields are empty or 0.
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
-    `links`: a hash of the task's links at that time.
+    `links`: a hash of the task's links at that time. `server`: that of the link.
     """
 
     size: int = 0
@@ -35,6 +35,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     media_type: str = ""
     encoding: str = ""
     links: str = ""
+    server: str = ""
 
     @property
     def modified(self) -> int:

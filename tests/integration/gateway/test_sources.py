@@ -86,6 +86,64 @@ async def hash_has_another_spelling(node: Node) -> None:
         assert "checksum" in (await ended(node, await add(node, metalink=document)))["error_message"]
 
 
+async def metalink_lists_another_name(node: Node) -> None:
+    names = ["iso/new.bin", "iso/old.bin"]
+
+    def serve(request: Request) -> Response:
+        is_document = request.path == "/f.meta4"
+        return Response(200, {}, metalink(f"{server.url}/f", name=names[-1])) if is_document else file(request, OLD)
+
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/f.meta4", options=SLOW)
+        await change_during_pause(node, task_id, names.pop)
+    assert [one["path"].rpartition("/")[2] for one in (await ended(node, task_id))["files"]] == ["new.bin"]
+
+
+async def link_to_metalink_expires(node: Node, path: str) -> None:
+    def serve(request: Request) -> Response:
+        if request.path != path:
+            return file(request, OLD)
+        if is_expired:
+            return Response(200, {"Content-Type": "text/html"}, b"<html>Link expired")
+        return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/f", name="d/f.bin"))
+
+    is_expired: list[bool] = []
+    async with scripted(serve) as server:
+        task_id = await add(node, server.url + path, options=SLOW)
+        is_whole = await change_during_pause(node, task_id, lambda: is_expired.append(True)) == OLD
+    assert is_whole and len((await ended(node, task_id))["files"]) == 1
+
+
+async def new_link_on_the_same_server_has_another_date(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        body, day = (NEW, 2) if request.path == "/new" else (OLD, 1)
+        return file(request, body, {"ETag": f'"{day}"', "Last-Modified": f"Wed, 0{day} Jan 2025 00:00:00 GMT"})
+
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/old", options=SLOW | {"max-download-limit": "1500K"})
+        await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
+        assert (await node.post(f"/tasks/{task_id}/relink", {"url": f"{server.url}/new"}))[0] == 200
+        is_new = await content(node, await ended(node, task_id)) == NEW
+    assert is_new
+
+
+async def length_comes_or_goes(node: Node, *, has_length_first: bool) -> None:
+    """The first two responses break off."""
+
+    def serve(request: Request) -> Response:
+        if (number := len(server.requests)) > 2 or (number == 1) is has_length_first:
+            response = file(request, OLD, {"ETag": '"1"'})
+            response.cut = 1_500_000 if number <= 2 else response.cut
+            return response
+        part, head = OLD[:1_000_000], b'HTTP/1.1 200 OK\r\nETag: "1"\r\nConnection: close\r\n'
+        if number == 1:
+            return Response(head=head + b"Transfer-Encoding: chunked\r\n\r\n", body=b"%x\r\n%b\r\n" % (len(part), part))
+        return Response(head=head + b"\r\n", body=part)
+
+    async with scripted(serve) as server:
+        await assert_downloads(node, f"{server.url}/f.bin", OLD)
+
+
 async def test_sources_with_other_files_are_never_mixed(node: Node) -> None:
     cases: dict[str, Callable[[Node], Awaitable[None]]] = {
         "next version": metalink_lists_the_next_version,
@@ -93,6 +151,12 @@ async def test_sources_with_other_files_are_never_mixed(node: Node) -> None:
         "redirect to FTP": link_redirects_to_the_next_version_on_ftp,
         "FTP mirror": ftp_mirror_has_another_file,
         "hash": hash_has_another_spelling,
+        "other name": metalink_lists_another_name,
+        "expired script": lambda node: link_to_metalink_expires(node, "/get"),
+        "expired document": lambda node: link_to_metalink_expires(node, "/f.meta4"),
+        "relink": new_link_on_the_same_server_has_another_date,
+        "length comes": lambda node: length_comes_or_goes(node, has_length_first=False),
+        "length goes": lambda node: length_comes_or_goes(node, has_length_first=True),
     }
     await check_all(lambda case: case(node), cases)
 
