@@ -2,6 +2,7 @@
 
 import errno
 import os
+import resource
 import stat
 import tempfile
 from collections.abc import Iterator
@@ -149,10 +150,10 @@ def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
     signs = "".join(set(name) - set(portable(name)))
     try:
         with tempfile.NamedTemporaryFile(prefix=signs, suffix=".aria2", dir=folder) as file:
-            file.seek(size)
+            file.seek(size)  # writing there would make FAT fill the whole gap
     except OSError as error:
         return error.errno not in (errno.EINVAL, errno.EFBIG, errno.ENOENT, errno.EILSEQ) or not folder.is_dir()
-    return True
+    return not 0 <= resource.getrlimit(resource.RLIMIT_FSIZE)[0] < size
 
 
 def remove(path: Path) -> None:

@@ -75,6 +75,8 @@ async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: 
         command = [sys.executable, "-m", "aria2p", "-p", str(one.port), "add", web.url("/bytes/7/cli.bin")]
         async with processes.running(command, tmp_path / "logs", name="aria2p") as program:
             assert await program.wait(timeout=30) == 0
+        # aria2p lists each state with a call of its own, so it would see a download twice that ends between them.
+        await wait(lambda: other.get_stats().num_stopped, "it has ended")
         assert [download.name for download in await asyncio.to_thread(other.get_downloads)] == ["cli.bin"]
 
 

@@ -119,8 +119,8 @@ async def test_proxy_of_the_node_is_used(node: Node, proxy: Target) -> None:
 async def test_aria2_gets_no_credentials_from_the_environment(node: Node) -> None:
     async with node.keep_busy():
         environment = await asyncio.to_thread(psutil.Process.environ, await node.aria2c())
-    assert environment["HOME"] == "/dev/null" and "http_proxy" in environment
-    assert not {"NETRC", "AWS_SECRET_ACCESS_KEY"} & environment.keys()
+    assert environment["HOME"] == "/dev/null"
+    assert not {"NETRC", "AWS_SECRET_ACCESS_KEY", "http_proxy"} & environment.keys()
 
 
 async def test_endless_responses_are_not_read(node: Node) -> None:
