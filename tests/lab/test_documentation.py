@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.neede
 SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example")
 CONTENT = bytes(range(256)) * 4096
 REFERENCE_PAGES = [
-    f"docs/{name}.md" for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits")
+    f"docs/{name}.md" for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits", "servers")
 ]
 
 PLACEHOLDERS = {
@@ -32,6 +32,8 @@ PLACEHOLDERS = {
     "btih:…": "btih:" + "a" * 40,
     "sha-256=…": f"sha-256={hashlib.sha256(CONTENT).hexdigest()}",
     "session=…": "session=1",
+    "Bearer …": "Bearer 1",
+    "--user ann": "--user ann <<< password",
 }
 
 ENDLESS = {
@@ -57,8 +59,13 @@ REFUSED = {
 NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster"
 """Commands that `integration/system/test_service.py` runs."""
 
-TASK_STATES = {r"task (get|share|copy)|--data": "completed", r"task (retry|relink)": "failed", r"task resume": "paused"}
-"""The state in which a command needs the example task, if it is not `downloading`."""
+TASK_STATES = {
+    r"task (get|share|copy)|--data": "completed",
+    r"task (retry|relink|trust)": "failed",
+    r"task keep": "page",
+    r"task resume": "paused",
+}
+"""The state in which a command needs the example task, if it is not `downloading`. `page`: failed with an error page."""
 
 
 class Home:
@@ -87,6 +94,8 @@ class Home:
         file.write_bytes(CONTENT)
 
         async def send(request: web.Request) -> web.StreamResponse:
+            if "-page-" in request.path:
+                return web.Response(text="<html>Sign in", content_type="text/html")
             return web.Response(status=404) if "failed" in request.path else web.FileResponse(file)
 
         app = web.Application()
@@ -121,7 +130,7 @@ class Home:
             await host.post(f"/tasks/{gid}/resume")
 
         async def has_state() -> bool:
-            return bool((await host.get(f"/tasks/{gid}"))["status"] == state)
+            return bool((await host.get(f"/tasks/{gid}"))["status"] == state.replace("page", "failed"))
 
         await self.lab.until(has_state, f"the example task is {state}", within=30)
 
