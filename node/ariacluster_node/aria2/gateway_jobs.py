@@ -39,7 +39,7 @@ _TRACKER_FIELD = re.compile(r"(?<=[?&]tr=)[^&#]+")
 
 
 class GatewayJob(NamedTuple):
-    """What aria2 gets for a job. `data`: its torrent or Metalink. `padding_seeds`: addresses by the number of a file."""
+    """A job as aria2 gets it. `data`: its torrent or Metalink. `padding_seeds`: addresses by the number of a file."""
 
     uris: list[str]
     options: dict[str, Any]

@@ -72,7 +72,7 @@ class GatewayDownload:
         self.has_ftp_login = False
         """aria2 has the task's login, which it sends to every FTP or SFTP server."""
         self.ftp_servers: dict[Address, bool] = {}
-        """Whether each has begun a transfer."""
+        """True for those that have begun a transfer."""
         self.ftp_data_routes: dict[Address, Route] = {}
         """The ports that FTP servers have named for their data connections."""
         self.ftp_errors: dict[Address, GatewayError] = {}

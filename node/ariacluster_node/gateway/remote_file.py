@@ -68,7 +68,7 @@ class ByteRange(NamedTuple):
 
 
 class FileSpec(NamedTuple):
-    """What is known about a file before its first response.
+    """The facts about a file before its first response.
 
     `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
     verifies the content. `key`: a Metalink lists the file, which has this name in the version record; its size is binding.
@@ -86,7 +86,7 @@ class Mirror:
 
     link: str
     gateway_address: str = ""
-    """What aria2 gets in its place."""
+    """The address that aria2 gets in its place."""
     address: str = ""
     """Where the link has led last, after `redirects` redirects; empty if it answers itself."""
     redirects: int = 0
@@ -95,7 +95,7 @@ class Mirror:
     knows_if_range: bool = True
     allows_more_requests: bool = False
     error: GatewayError | None = None
-    """Of its last request."""
+    """The error of its last request."""
     not_before: float = 0.0
     """Loop time until which the server has asked not to be contacted."""
 

@@ -21,7 +21,7 @@ _PARTS = re.compile(r'(?:etag:("[^"]*"))? ?(?:date:(.*))?')
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a response says about its file. Unknown fields are empty or 0.
+    """The version of a file, as a response describes it. Unknown fields are empty or 0.
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
     `links`: a hash of the task's links at that time. `server`: that of the link.

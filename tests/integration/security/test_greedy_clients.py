@@ -90,7 +90,8 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     work = tmp_path_factory.mktemp("site")
     async with origin.serving() as web, nodes.cluster(work / "nodes", 2) as cluster:
         holder, other = cluster.nodes
-        url = web.url(f"/bytes/{SIZE}/film.mkv", rate=10_000)
+        # Without a validator, readers get no request of their own. They wait for the last byte, and so stay connected.
+        url = web.url(f"/bytes/{SIZE}/film.mkv", rate=10_000, etag="")
         _, task = await other.post("/tasks", {"url": url, "node": holder.name, "options": {"split": "1"}})
 
         async def has_started() -> bool:
