@@ -44,6 +44,7 @@ class Gateway:
     def __init__(self) -> None:
         self._downloads: dict[str, GatewayDownload] = {}
         self._server: asyncio.Server | None = None
+        self._port = 0
         self._opening = asyncio.Lock()
         self._idle: dict[asyncio.Task[None], None] = {}
         """The handlers of connections that wait for a request, the oldest first."""
@@ -57,8 +58,9 @@ class Gateway:
                 self._server = await asyncio.get_running_loop().create_server(
                     lambda: _Protocol(self._accept), "127.0.0.1", 0, backlog=MAX_IDLE
                 )
+                self._port = self._server.sockets[0].getsockname()[1]
         self._downloads[download.token] = download
-        return f"http://{download.token}:@127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        return f"http://{download.token}:@127.0.0.1:{self._port}"
 
     def close(self, download: GatewayDownload) -> None:
         """End the requests of a download and refuse further ones."""

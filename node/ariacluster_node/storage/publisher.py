@@ -67,6 +67,9 @@ _PROCESS_ID = secrets.token_hex(8)
 _SYNC_THREADS = 16
 """Concurrent fsyncs. They share the disk's flushes, for which aria2 waits, too."""
 
+_SYNC_POOL = ThreadPoolExecutor(_SYNC_THREADS, "fsync")
+"""Its threads stay, because starting one takes milliseconds while the event loop holds Python's global lock."""
+
 
 class _BatchItem:
     """Progress of one task in a batch. `error`: why it has stopped."""
@@ -253,8 +256,7 @@ class Publisher:
             sync_items(batch)
             return
         threads = min(_SYNC_THREADS, len(batch))
-        with ThreadPoolExecutor(threads, "fsync") as pool:
-            list(pool.map(sync_items, [batch[start::threads] for start in range(threads)]))
+        list(_SYNC_POOL.map(sync_items, [batch[start::threads] for start in range(threads)]))
 
     def _sync_data(self, item: _BatchItem) -> None:
         folder = self._folder.of_task(item.id)

@@ -52,7 +52,7 @@ POLL_INTERVAL_S = 1.0
 IDLE_SLOWDOWN = 4
 """A healthy node without tasks polls this many times less often."""
 
-MAX_PAUSE_S = 0.05
+MAX_PAUSE_S = 0.1
 """Limit for the pause after a round, in seconds. A pause is as long as the round was."""
 
 
