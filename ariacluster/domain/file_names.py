@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_types import SCRIPTS, is_binary
-from ariacluster.domain.url_parser import decoded, lower, split
+from ariacluster.domain.url_parser import decoded, has_token, lower, split
 
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
@@ -59,7 +59,6 @@ _EXTENSION = re.compile(
 )
 """The end of a name by which programs recognize a file, or find the other volumes of an archive."""
 
-_HASH = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]{0,15}[0-9])(?=[0-9]{0,15}[A-Za-z])[A-Za-z0-9]{16}")
 _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
@@ -100,7 +99,7 @@ def name_after_redirect(link: str, target: str) -> str:
     if target == link:
         return name
     other = _name_in(target)
-    if is_binary(other) and not is_binary(name) and not _HASH.search(other):
+    if is_binary(other) and not is_binary(name) and not has_token(other):
         return other  # the link ends in a version number or the name of a page
     return other if not name or (_has_type(other) and not _has_type(name)) else name
 

@@ -23,6 +23,8 @@ _SERVER = re.compile(r"(\[[0-9A-Fa-f:.]+(?:%[A-Za-z0-9._~%-]+)?\]|[^:\[\]]*)(?::
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
 _LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
+_TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16})")
+
 
 class Url(NamedTuple):
     """Parts of a URL. Scheme and host are in lower case, IPv6 addresses in brackets.
@@ -52,6 +54,11 @@ def split(text: str) -> Url:
     if port > 65_535:
         host, port = "", 0
     return Url(scheme, login if at else None, host, port, path, query)
+
+
+def has_token(text: str) -> bool:
+    """Return whether a part of the text looks like a token or hash, which nobody can guess."""
+    return _TOKEN.search(text) is not None
 
 
 def lower(text: str) -> str:

@@ -36,7 +36,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "plan": (reconcile, "_follow", lambda task, *_: task.id),
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
     "split": (gateway_jobs, "addresses_to_split", lambda job, *_: job.gid),
-    "verify": (linked_documents, "_check", lambda job: job.gid),
+    "verify": (linked_documents, "_check", lambda job, _: job.gid),
     "flush": (Publisher, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_prepare", lambda _self, item, _: item.id),
     "transfer": (handoff._Transfer, "_fetch_listing", lambda self: self._task.id),

@@ -56,6 +56,10 @@ class Aria2Job(Job, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, urls=(), document=self.linked_document, linked_document=None, out=None)
 
     @property
+    def is_metalink(self) -> bool:
+        return self.document is not None and self.document.kind == "metalink"
+
+    @property
     def is_magnet(self) -> bool:
         return any(url.startswith("magnet:") for url in self.urls)
 
@@ -73,6 +77,9 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options["index-out"] = [f"{number}=./{path}" for number, path in job.document.new_paths.items()]
     if job.checksum is not None:
         options["checksum"] = job.checksum
+    if job.is_metalink:
+        # If a file has hashes for its pieces, aria2 checks only those, and by default not the pieces that it resumes with.
+        options |= {"check-integrity": "true", "realtime-chunk-checksum": "true"}
     if "split" in options:
         _cap_option(options, "split", SPLIT, MAX_SPLIT)
     if job.connections > 0:

@@ -27,7 +27,7 @@ from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.session import Session
-from ariacluster_node.state.retry import BAD_TORRENT, FILE_SYSTEM_LIMIT, IO_ERROR
+from ariacluster_node.state.retry import BAD_TORRENT, FILE_CHANGED, FILE_SYSTEM_LIMIT, IO_ERROR
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.clock import Clock, SystemClock
 from ariacluster_node.system.concurrency import Throttle
@@ -180,7 +180,7 @@ class Aria2Downloader:
             return [next(answers) if isinstance(one, GatewayJob) else one for one in prepared]
         if not isinstance(first := prepared[0], GatewayJob):
             return [first]
-        if job.document.kind == "metalink":
+        if job.is_metalink:
             return [await rpc.upload("aria2.addMetalink", first.data, first.options) or Refused(1, _NOTHING_SELECTED)]
         seeds = [
             Call("aria2.changeUri", (job.gid, number, [], [uri], 0)) for number, uri in first.padding_seeds.items()
@@ -267,7 +267,7 @@ class Aria2Downloader:
                 downloads[root] = self._folded(root, family)
         await self._add_connections(downloads.values())
         self._broken = {gid: failed for gid, failed in self._broken.items() if gid in found}
-        downloads = await self._checked(downloads | self._broken)
+        downloads = await self._checked(downloads | self._broken, found)
         for failed in [one for one in downloads.values() if one.status == "error" and one.gid in self._running]:
             with self._guard(failed.gid):
                 downloads[failed.gid] = await self._after_error(failed, found[failed.gid])
@@ -297,7 +297,7 @@ class Aria2Downloader:
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            if running := self._running.get(download.gid):
+            if download.speed and (running := self._running.get(download.gid)):
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
@@ -318,18 +318,21 @@ class Aria2Downloader:
             urls = () if job.document else tuple(redirects.values())[:1]
             job = replace(job, urls=urls, redirects={**job.redirects, **redirects}, depth=job.depth + 1)
             return await self._continue_as(job, failed)
-        if job.linked_document and job.document is None:  # its link may have worked only once
+        # The link to a document may have worked only once. If it leads to another file now, the download starts over with that.
+        if job.linked_document and job.document is None and (failed.page or failed.error_code != FILE_CHANGED):
             return await self._continue_as(job.with_stored_document(), failed)
         if failed.error_code not in _CANNOT_WRITE:
             return failed
-        answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
-        files = [
-            file for answer in answers if isinstance(answer, list) for file in answer if file["selected"] == "true"
-        ]
+        files = await self._selected_files(family)
         paths = "".join(file["path"].removeprefix(str(job.folder)) for file in files)
         size = max((int(file["length"]) for file in files), default=0)
         fits = await asyncio.to_thread(accepts_file, job.folder, paths, size)
         return failed if fits else replace(failed, error_code=FILE_SYSTEM_LIMIT)
+
+    async def _selected_files(self, family: Sequence[Entry]) -> list[dict[str, Any]]:
+        answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
+        lists = (answer for answer in answers if isinstance(answer, list))
+        return [file for files in lists for file in files if file["selected"] == "true"]
 
     async def _continue_as(self, job: Aria2Job, ended: Download) -> Download:
         """Replace a download that has ended by the job that it has led to."""
@@ -345,11 +348,15 @@ class Aria2Downloader:
         if (running := self._running.get(gid)) is None:
             return None
         job, reveal = running.job, running.gateway.reveal
-        if job.document and job.document.kind == "metalink":
+        if job.is_metalink:
             family = (await self._families()).get(gid, [])
             gid = next((entry.gid for entry in family if entry.status == "active"), gid)
         if (detail := await detail_of(self._supervisor.rpc, gid, job)) is None:
             return None
+        if any(file.is_in_doubt for file in running.gateway.files):
+            detail = replace(
+                detail, pieces=""
+            )  # readers wait until the checksum has shown that the pieces belong together
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 
@@ -415,20 +422,23 @@ class Aria2Downloader:
 
     def _metalink_gids(self) -> dict[str, str]:
         """Return GIDs by folder, for jobs whose downloads get other GIDs from aria2."""
-        metalinks = (
-            one.job for one in self._running.values() if one.job.document and one.job.document.kind == "metalink"
-        )
-        return {str(job.folder): job.gid for job in metalinks}
+        return {str(one.job.folder): gid for gid, one in self._running.items() if one.job.is_metalink}
 
     async def _listed(self, rpc: Rpc) -> list[Entry]:
         return entries(map(_unless_refused, await rpc.multicall(_LIST_CALLS)))
 
-    async def _checked(self, downloads: dict[str, Download]) -> dict[str, Download]:
+    async def _checked(self, downloads: dict[str, Download], found: dict[str, list[Entry]]) -> dict[str, Download]:
         """Apply `check_completed` to the downloads that have just become complete."""
-        complete = (self._running.get(gid) for gid, download in downloads.items() if download.status == "complete")
+        complete = (self._running.get(gid) for gid, one in downloads.items() if one.status == "complete" or one.seeding)
         # Check only once: the files are moved afterwards.
         if ended := [running for running in complete if running and not running.is_verified]:
-            results = await asyncio.to_thread(check_completed, [running.job for running in ended])
+            jobs = [running.job for running in ended]
+            selected = {
+                job.gid: {Path(file["path"]) for file in await self._selected_files(found[job.gid])}
+                for job in jobs
+                if job.is_metalink
+            }
+            results = await asyncio.to_thread(check_completed, jobs, selected)
             for running, result in zip(ended, results, strict=True):
                 gid, running.is_verified = running.job.gid, result is None
                 if isinstance(result, Aria2Job):

@@ -87,8 +87,6 @@ def _magnet_for_aria2(link: str, download: GatewayDownload) -> str:
 def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
     assert job.document is not None
     seen: Counter[str] = Counter()
-    # Without this option, aria2 checks no hash of a file that has hashes for its pieces.
-    verifies = job.options.get("realtime-chunk-checksum") != "false"
 
     async def send_torrent(link: str, _: ByteRange) -> Reply:
         data = b""
@@ -110,14 +108,12 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
 
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
         seen[file.name] += 1
-        spec = FileSpec(file.name, file.size, verifies and file.checksum is not None, f"{seen[file.name]}/{file.name}")
+        spec = FileSpec(file.name, file.size, file.checksum is not None, f"{seen[file.name]}/{file.name}")
         torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
 
-    data = metalink.with_links(job.document.data, addresses_of)
-    download.record.remove_partial_files(keep=seen)  # an earlier version of the Metalink may have listed others
-    return data
+    return metalink.with_links(job.document.data, addresses_of)
 
 
 def _is_http(link: str) -> bool:

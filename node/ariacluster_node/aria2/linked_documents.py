@@ -9,7 +9,8 @@ aria2 also reports "complete" for a document that selects no file. So `check_com
 
 import asyncio
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,10 +27,11 @@ from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_
 from ariacluster_node.aria2.download_options import Aria2Job, options_of
 from ariacluster_node.aria2.rpc import Call
 from ariacluster_node.aria2.status import Entry
+from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
 from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
 from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
-from ariacluster_node.storage.safe_paths import remove
+from ariacluster_node.storage.safe_paths import list_tree
 
 log = structlog.get_logger()
 
@@ -74,33 +76,35 @@ class Fault(NamedTuple):
     reason: str
 
 
-def check_completed(jobs: Sequence[Aria2Job]) -> list[Fault | Aria2Job | None]:
-    """Return for each job its fault, the job that continues it, or None if it is really complete. Blocking."""
+def check_completed(jobs: Sequence[Aria2Job], selected: Mapping[str, Container[Path]]) -> list[Fault | Aria2Job | None]:
+    """Return for each job its fault, the job that continues it, or None if it is really complete. Blocking.
+
+    `selected`: by GID, the files that aria2 has downloaded for a Metalink.
+    """
     results: list[Fault | Aria2Job | None] = []
     for job in jobs:
         try:
-            results.append(_check(job))
+            results.append(_check(job, selected.get(job.gid)))
         except Exception as error:
             log.exception("download not checked", task=job.gid)
             results.append(Fault(IO_ERROR, explain(error)))
     return results
 
 
-def _check(job: Aria2Job) -> Fault | Aria2Job | None:
+def _check(job: Aria2Job, selected: Container[Path] | None) -> Fault | Aria2Job | None:
     try:
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
         followed = _follow_document(job, job.folder / name) if (name := _new_file(found)) else None
-        if job.linked_document and job.document is None and not isinstance(followed, Aria2Job):
+        if isinstance(followed, Aria2Job):
+            return followed
+        if job.linked_document and job.document is None and (followed or not name or _is_message(job.folder / name)):
             if name:  # the link has expired, and this is the page that says so
                 (job.folder / name).unlink()
             return job.with_stored_document()
         if followed:
             return followed
-        if (
-            job.document is None and not job.is_magnet
-        ):  # folders are left from a Metalink that the link has led to before
-            for folder in (one for one, is_file in found.items() if not is_file):
-                remove(job.folder / folder)
+        if selected is not None or not (job.document or job.is_magnet):
+            _remove_partial_files(job.folder, found, keep=selected or ())
         if VERSIONS in found:
             (job.folder / VERSIONS).unlink()
     except (FileNotFoundError, NotADirectoryError):
@@ -112,6 +116,24 @@ def _check(job: Aria2Job) -> Fault | Aria2Job | None:
     if name or any(not (selection and one.endswith(SUFFIX)) for one in _file_names(job.folder)):
         return None
     return fault_of_empty(job)
+
+
+def _is_message(path: Path) -> bool:
+    with path.open("rb") as file:
+        return error_pages.may_be_page(os.fstat(file.fileno()).st_size, file.read(_HEAD_BYTES))
+
+
+def _remove_partial_files(folder: Path, found: Mapping[str, bool], keep: Container[Path]) -> None:
+    """Remove the files that an earlier attempt has begun for another selection or Metalink, and empty folders."""
+    if all(is_file and not name.endswith(SUFFIX) for name, is_file in found.items()):
+        return  # the usual case, which needs no further listing
+    for path in reversed([Path(entry) for entry in list_tree(folder)]):  # children before their folders
+        if path.is_dir():
+            with suppress(OSError):
+                path.rmdir()
+        elif path not in keep and os.path.isfile(control := f"{path}{SUFFIX}"):
+            path.unlink()
+            os.unlink(control)
 
 
 def fault_of_empty(job: Aria2Job) -> Fault:

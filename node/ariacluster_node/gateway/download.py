@@ -89,7 +89,7 @@ class GatewayDownload:
 
     def add_file(self, links: Sequence[str], spec: FileSpec) -> list[str]:
         """Return the address for each link of a file. Links that aria2 downloads itself stay as they are."""
-        file = RemoteFile(self.session, self.record, list(dict.fromkeys(links)), spec)
+        file = RemoteFile(self.session, self.record, list(dict.fromkeys(links)), spec, self._on_change)
         self.files.append(file)
         for mirror in file.ftp_mirrors:
             url = split(mirror.link)
@@ -144,11 +144,7 @@ class GatewayDownload:
         return await self._links[number][1](self._link_at(number, suffix), wanted)
 
     async def _send_file(self, file: RemoteFile, mirror: Mirror, _link: str, wanted: ByteRange) -> Reply:
-        try:
-            response = await file.open(mirror, wanted)
-        finally:
-            if file.change:
-                self._on_change()
+        response = await file.open(mirror, wanted)
 
         async def blocks() -> AsyncIterator[bytes]:
             try:
@@ -158,8 +154,6 @@ class GatewayDownload:
                         await self.steering.pace(stream, len(block))
             except GatewayError as error:
                 mirror.error = error
-                if file.change:
-                    self._on_change()
                 raise
 
         disposition = f"attachment; filename*=UTF-8''{quote(file.name, '')}"
@@ -171,11 +165,7 @@ class GatewayDownload:
     async def check_ftp_file(self, server: Address, path: tuple[bytes, ...], read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the file that aria2 is about to get fits the bytes that it has."""
         for file, mirror in self._ftp_files.get((server, path), ()):
-            try:
-                await file.check_ftp(mirror, read_version)
-            finally:
-                if file.change:
-                    self._on_change()
+            await file.check_ftp(mirror, read_version)
 
     async def _within_limits(self, response: Response) -> AsyncIterator[bytes]:
         async for block in response.blocks():

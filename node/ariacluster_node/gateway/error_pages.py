@@ -76,6 +76,11 @@ def is_page(
     return is_message and is_error and media_type in OTHER_TEXT
 
 
+def may_be_page(size: int, head: bytes) -> bool:
+    """Return whether a file of this size (bytes) that starts with `head` could be a page or message, whatever its name."""
+    return size < PAGE_BYTES and not _FILE_CONTENT.search(head)
+
+
 def replaces(name: str, expected_size: int, media_type: str, size: int, *, redirected: bool = False) -> bool:
     """Return whether a response is a page or placeholder instead of a file that is partly downloaded. Sizes in bytes, 0 if
     unknown."""

@@ -21,13 +21,13 @@ from ariacluster.domain.file_names import (
 from ariacluster.domain.file_types import is_binary, is_compressed
 from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
-from ariacluster.domain.url_parser import split
+from ariacluster.domain.url_parser import has_token, split
 from ariacluster.messages import message
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
-from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, hash_links, name_of_server
-from ariacluster_node.gateway.version_record import VersionRecord, Versions
+from ariacluster_node.gateway.session import HEAD_BYTES, Response, Session, name_of_server
+from ariacluster_node.gateway.version_record import VersionRecord, Versions, key_of
 from ariacluster_node.gateway.versions import (
     Verdict,
     Version,
@@ -39,7 +39,6 @@ from ariacluster_node.gateway.versions import (
 )
 from ariacluster_node.state import retry
 from ariacluster_node.storage.safe_paths import accepts_file
-from ariacluster_node.system.credential_detection import has_token
 
 MIN_RECORDED_BYTES = 256 * 1024
 """A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
@@ -71,13 +70,18 @@ class FileSpec(NamedTuple):
     """The facts about a file before its first response.
 
     `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
-    verifies the content. `key`: a Metalink lists the file, which has this name in the version record; its size is binding.
+    verifies the content. `key`: a Metalink lists the file, which has this name in the version record.
     """
 
     name: str = ""
     size: int = 0
     has_checksum: bool = False
     key: str = ""
+
+    @property
+    def listed_size(self) -> int:
+        """The size if it is binding, which that of a Metalink is; else 0."""
+        return self.size if self.key else 0
 
 
 @dataclass
@@ -101,7 +105,7 @@ class Mirror:
 
     @cached_property
     def key(self) -> str:
-        return hash_links([self.link])
+        return key_of([self.link])
 
 
 class RemoteFile:
@@ -109,10 +113,18 @@ class RemoteFile:
 
     `name`: in the download's folder. `final_name`: for the finished file, if the server or the disk had a say. `page`: the
     title of the error page that the file seems to be. `validator`: of the first link. `change`: set once a server has replaced
-    the file, after which the download can only start over.
+    the file, after which the download can only start over; `on_change` is called then. `is_in_doubt`: the file may have been
+    replaced, but the download goes on, because its checksum will tell.
     """
 
-    def __init__(self, session: Session, record: VersionRecord, links: Sequence[str], spec: FileSpec) -> None:
+    def __init__(
+        self,
+        session: Session,
+        record: VersionRecord,
+        links: Sequence[str],
+        spec: FileSpec,
+        on_change: Callable[[], None] = lambda: None,
+    ) -> None:
         self.mirrors = [Mirror(link) for link in links if session.speaks_http(link)]
         self.ftp_mirrors = [
             Mirror(link) for link in links if split(link).scheme == "ftp" and not session.speaks_http(link)
@@ -120,14 +132,16 @@ class RemoteFile:
         self.name = spec.name
         self.final_name = self.page = self.validator = ""
         self.change: GatewayError | None = None
+        self.is_in_doubt = False
         self.is_chunked = False
         """aria2 has got a response without a length."""
         self._session = session
         self._record = record
         self._spec = spec
-        self._versions: Versions | None = None
-        """None until the file has its name."""
-        self._has_sent = False
+        self._on_change = on_change
+        self._versions: Versions = {}
+        """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
+        self._is_named = self._has_sent = False
         # If a Metalink lists another size than before, aria2 gives up without a request.
         sizes = {one.size for one in record.versions.get(spec.key, {}).values()}
         if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
@@ -136,9 +150,8 @@ class RemoteFile:
     @property
     def mirror_for_readers(self) -> Mirror | None:
         """A link that readers may ask. A checksum is no substitute for a validator here: nobody verifies a reader's bytes."""
-        versions = self._versions or {}
-        usable = (one for one in self.mirrors if one.allows_more_requests and not one.error)
-        return next((one for one in usable if versions[one.key].validator), None)
+        usable = (one for one in self.mirrors if one.allows_more_requests and not (one.error or self.is_in_doubt))
+        return next((one for one in usable if self._versions[one.key].validator), None)
 
     async def open(self, mirror: Mirror, wanted: ByteRange, *, for_reader: bool = False) -> Response:
         """Return a response that starts at the wanted byte and has the version of all earlier ones. Raises `GatewayError`.
@@ -156,20 +169,18 @@ class RemoteFile:
                 self._note_change(mirror, error)
             raise
         mirror.error, self._has_sent = None, True
-        if for_reader:
-            seen = version_of(response.headers, response.extent.size, "", self._session.clock.now())
-            if compare((self._versions or {})[mirror.key], seen) is not Verdict.SAME:  # `_verify` trusts a checksum
-                response.close()
-                raise self._changed(mirror)
-        else:
-            size = max((one.size for one in (self._versions or {}).values()), default=0)
+        if not for_reader:
+            size = max(self._spec.listed_size, *(one.size for one in self._versions.values()))
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
+        elif self.is_in_doubt:
+            response.close()
+            raise self._changed(mirror)
         return response
 
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""
         seen = await read_version()
-        if self._versions is None:
+        if not self._is_named:
             self._look_up_versions(to_file_name(name_of_url(mirror.link)))
         try:
             await self._remember(mirror, await self._verify(mirror, seen, read_version))
@@ -179,8 +190,9 @@ class RemoteFile:
         self._has_sent = True
 
     def _note_change(self, mirror: Mirror, error: GatewayError) -> None:
-        if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in (self._versions or ()):
+        if error.code in (retry.FILE_CHANGED, retry.RANGE_MISMATCH) and mirror.key in self._versions:
             self.change = error
+            self._on_change()
 
     # -- redirects ---------------------------------------------------------------------------------------------------
 
@@ -208,7 +220,7 @@ class RemoteFile:
         raise refusal
 
     async def _open_address(self, mirror: Mirror, wanted: ByteRange, address: str, plain_hops: int) -> Response:
-        known = (self._versions or {}).get(mirror.key)
+        known = self._versions.get(mirror.key)
         validator = known.strong_etag or known.strong_date if known and mirror.knows_if_range else ""
         headers = wanted.headers | ({"If-Range": validator} if validator and wanted.headers else {})
         try:
@@ -241,17 +253,16 @@ class RemoteFile:
         """Raise `GatewayError` unless the response has the file, in the version of the bytes that aria2 has."""
         header = response.headers.get("Content-Disposition", "")
         disposition = header and name_from_header(header.encode(errors="surrogateescape"))
-        if self._versions is None:
+        if not self._is_named:
             await self._choose_name(mirror, response, disposition)
-        assert self._versions is not None
         seen = await self._read_version(response)
-        if self._spec.key and self._spec.size and seen.size not in (0, self._spec.size):
+        if self._spec.listed_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
         if self._versions:
             self._check_replacement(mirror, response, seen)
-        seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if not response.extent.start:
             self._check_page(response, seen, is_named=bool(disposition))
+        seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
         # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
@@ -261,8 +272,7 @@ class RemoteFile:
         await self._remember(mirror, seen)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
-        assert self._versions is not None
-        seen = replace(seen, links=self._session.links_hash, server=name_of_server(mirror.link))
+        seen = replace(seen, links=key_of(self._session.links), server=name_of_server(mirror.link))
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
             if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
@@ -273,11 +283,11 @@ class RemoteFile:
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
         if portable(name) != name and not await asyncio.to_thread(accepts_file, self._record.folder, name):
             name = portable(name)
-        if self._versions is not None:
+        if self._is_named:
             return  # another connection was faster
         if not (self._spec.key or self._spec.has_checksum) and _is_metalink(name, response):
             # The node recognizes it by this name. The requested one is for the file that it lists.
-            self.name, self._versions = METALINK_NAME, {}
+            self.name, self._is_named = METALINK_NAME, True
             return
         if disposition or response.url != mirror.link or staging_name(name) != name:
             self.final_name = name
@@ -285,7 +295,7 @@ class RemoteFile:
 
     def _look_up_versions(self, name: str) -> None:
         # A resumed download keeps its name, even if the new link ends in another one.
-        self.name = self.name or staging_name(name)
+        self.name, self._is_named = self.name or staging_name(name), True
         is_resumed = self._spec.key or self.name in self._record.partial_files
         self._versions = dict(self._record.versions.get(self._spec.key or self.name, {})) if is_resumed else {}
 
@@ -305,7 +315,7 @@ class RemoteFile:
 
     def _check_page(self, response: Response, seen: Version, *, is_named: bool) -> None:
         """Note that the first response seems to be a page. It is still downloaded, because that is only a guess."""
-        is_confirmed = self._spec.has_checksum or (self._spec.key and 0 < seen.size == self._spec.size)
+        is_confirmed = self._spec.has_checksum or 0 < seen.size == self._spec.listed_size
         if is_confirmed or self._session.options.get(KEEP_PAGE) == "true":
             return
         name = self._spec.name or self.final_name or self.name
@@ -319,7 +329,6 @@ class RemoteFile:
 
     def _check_replacement(self, mirror: Mirror, response: Response, seen: Version) -> None:
         """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file."""
-        assert self._versions is not None
         known = self._versions.get(mirror.key)
         if known and response.extent.start:
             is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
@@ -342,20 +351,24 @@ class RemoteFile:
 
     async def _verify(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
         """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
-        assert self._versions is not None
         if not self._versions:
             if self.name in self._record.partial_files and not self._spec.has_checksum:
                 raise self._changed(mirror)  # nobody knows which version these bytes have
             return seen
-        remembered = self._versions.get(mirror.key)
-        known = remembered or next((one for one in self._versions.values() if share_validator(one, seen)), None)
-        if known and not self._spec.has_checksum:
-            return await self._compare(mirror, known, seen, ask_again)
+        sharing = (one for one in self._versions.values() if share_validator(one, seen))
+        known = self._versions.get(mirror.key) or next(sharing, None)
+        if known and not self.is_in_doubt:
+            try:
+                return await self._compare(mirror, known, seen, ask_again)
+            except GatewayError:
+                if not self._spec.has_checksum:
+                    raise
+                self.is_in_doubt = True
         first = known or min(self._versions.values(), key=lambda one: one.date)
         content = Version(size=first.size, head=first.head)
         if self._spec.has_checksum:  # aria2 verifies the rest
             return await self._compare(mirror, content, seen, ask_again)
-        if all(one.links != self._session.links_hash for one in self._versions.values()):
+        if all(one.links != key_of(self._session.links) for one in self._versions.values()):
             # The user claims that a new link has the same file. Only the same server can contradict that, by its date.
             date = first.strong_date if first.server == name_of_server(mirror.link) else ""
             known = replace(content, last_modified=date, date=first.date if date else 0)
@@ -366,15 +379,16 @@ class RemoteFile:
 
     async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
         """Like `_verify`, against one known version. A further request settles a doubt."""
-        kept = (self._versions or {}).get(mirror.key)
-        kept = kept or replace(seen, size=seen.size or known.size, head=seen.head or known.head)
+        kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
+        kept = replace(kept, head=kept.head or seen.head or known.head)
         verdict = compare(known, seen)
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
             if is_clock(known, seen, await ask_again()):
                 return replace(kept, last_modified="", date=0)
-        elif verdict is Verdict.CHECK_HEAD:
-            if seen.head or not known.head or compare(known, await ask_again()) is not Verdict.CHANGED:
+        elif verdict is Verdict.CHECK_HEAD and known.head:
+            with_head = seen if seen.head else await ask_again()
+            if with_head.head and compare(known, with_head) is not Verdict.CHANGED:
                 return without_differences(kept, seen)
         elif verdict is Verdict.SAME:
             return kept
@@ -385,8 +399,8 @@ class RemoteFile:
 
         It has if a known mirror still has that version, and both begin with the same bytes. FTP doesn't show these.
         """
-        versions, head = self._versions or {}, first.head
-        if telling := {key for key, one in versions.items() if one.etag or one.modified}:
+        head = first.head
+        if telling := {key for key, one in self._versions.items() if one.etag or one.modified}:
             head = ""
             for one in self.mirrors if mirror in self.mirrors else ():
                 if one.key in telling and not head:

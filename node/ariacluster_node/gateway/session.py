@@ -97,7 +97,6 @@ class Response:
         self._reopen: Reopen | None = None
         self._inflater: zlib._Decompress | None = None
         self._first = self._compressed = b""
-        self._min_size = 0
 
     @property
     def head_hash(self) -> str:
@@ -139,20 +138,24 @@ class Response:
         self._reopen, (start, length, size) = reopen, self._part
         if self._inflater:
             self._stop = size
+        elif length is None and known_size > start:
+            # aria2 refuses a response without a length if it knows the size, and a closed connection looks like the end.
+            self.extent = Extent(start, known_size - start, known_size)
         elif length:
             size = size or known_size or None
             self._stop = size and max(start + length, min(stop or size, size))
             self.extent = Extent(start, self._stop and self._stop - start, size)
-        elif length is None:
-            self._min_size = known_size  # a closed connection looks like the end of the body
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
         left, block = self.extent.length, self._first
         while left != 0 and (block := block or await self._read()):
+            # aria2 completes the file with its last byte, so a body without a length must prove first that it ends there.
+            if left and left <= len(block) and self._part.length is None and (block[left:] or await self._read()):
+                raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self.extent.size))
             yield block[:left]
             left, block = None if left is None else max(0, left - len(block)), b""
-        if left or self._position < self._min_size:
+        if left:
             raise translate(EOFError(), name_of_server(self.url))
 
     def close(self) -> None:
@@ -225,14 +228,14 @@ class Session:
         options: Mapping[str, str],
         local_servers: tuple[str, ...],
     ) -> None:
-        self.network, self.clock, self.links_hash = network, clock, hash_links(links)
+        self.network, self.clock, self.links = network, clock, links
         self.options, self.local_servers = options, local_servers
         self.timeout = int(options.get("timeout", TIMEOUT_S))
         self.connect_timeout = int(options.get("connect-timeout", CONNECT_TIMEOUT_S))
         self._scheme = "https" if any(split(link).scheme == "https" for link in links) else "http"
         """The least that trusted hosts must speak."""
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
-        self._links, self._trusted_hosts = links, [f"{self._scheme}://{host}" for host in hosts]
+        self._trusted_hosts = [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
         self._cookies: aiohttp.CookieJar | None = None
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
@@ -240,7 +243,7 @@ class Session:
 
     def trusts(self, url: str) -> bool:
         """Return whether the server of `url` may get the secrets."""
-        return is_trusted(url, self._links) or is_trusted(url, self._trusted_hosts)
+        return is_trusted(url, self.links) or is_trusted(url, self._trusted_hosts)
 
     def speaks_http(self, url: str) -> bool:
         """Return whether a link is fetched with HTTP, as FTP links are from an HTTP proxy."""
@@ -388,11 +391,6 @@ class Session:
             yield from (("Cache-Control", "no-cache"), ("Pragma", "no-cache"))
         if has_origin:
             yield OUTGOING, "1"
-
-
-def hash_links(links: Sequence[str]) -> str:
-    """Return a hash that identifies links in the version record, also when they get new tokens."""
-    return hashlib.blake2b(" ".join(map(public_link, links)).encode(errors="replace"), digest_size=8).hexdigest()
 
 
 def name_of_server(url: str) -> str:

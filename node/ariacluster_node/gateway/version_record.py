@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
+import hashlib
 import os
-from collections.abc import Container
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -11,11 +12,17 @@ import msgspec
 from ariacluster_node.gateway.versions import Version
 from ariacluster_node.storage.partial_downloads import MAX_CONTROL_BYTES, SUFFIX, VERSIONS
 from ariacluster_node.storage.safe_paths import list_tree
+from ariacluster_node.system.credential_detection import public_link
 
 Versions = dict[str, Version]
-"""The versions of one file, by a hash of the link: each mirror has its own validators."""
+"""The versions of one file, by `key_of` the link: each mirror has its own validators."""
 
 _LINE = msgspec.json.Decoder(tuple[str, Versions])
+
+
+def key_of(links: Sequence[str]) -> str:
+    """Return a hash that identifies links in the record, also when they get new tokens."""
+    return hashlib.blake2b(" ".join(map(public_link, links)).encode(errors="replace"), digest_size=8).hexdigest()
 
 
 class VersionRecord:
@@ -45,16 +52,6 @@ class VersionRecord:
                     for line in file.read(MAX_CONTROL_BYTES).splitlines():
                         with contextlib.suppress(msgspec.MsgspecError, UnicodeDecodeError):
                             name, self.versions[name] = _LINE.decode(line)
-
-    def remove_partial_files(self, keep: Container[str]) -> None:
-        """Delete the other partial files, and the folders that this empties. Blocking. Raises `OSError`."""
-        for name in [name for name in self.partial_files if name not in keep and (self.folder / name).is_file()]:
-            self.partial_files.remove(name)
-            for path in (name, name + SUFFIX):
-                (self.folder / path).unlink()
-            with contextlib.suppress(OSError):
-                for parent in Path(name).parents[:-1]:
-                    (self.folder / parent).rmdir()
 
     async def save(self, name: str, versions: Versions) -> None:
         """Record the versions of a file. If the disk refuses that, it refuses the file's bytes, too."""

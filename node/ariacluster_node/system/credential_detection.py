@@ -12,7 +12,7 @@ import msgspec
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TaskSpec
-from ariacluster.domain.url_parser import decoded, lower, split
+from ariacluster.domain.url_parser import decoded, has_token, lower, split
 
 Change = Callable[[str], str]
 
@@ -36,8 +36,6 @@ _QUERY_FIELD = re.compile(r"(?<=[?&;#])(?:([^=&;#?]++)=([^&;#]+)|[^&;#?]++)")
 
 _SECRET_NAME = re.compile("token|sig|key|pass|pwd|auth|secret|cred|session|policy", re.IGNORECASE)
 """Parts of the names of query fields in signed links."""
-
-_TOKEN = re.compile(r"(?<![A-Za-z0-9])(?:[0-9a-f]{8}-[0-9a-f]{4}-|(?=[A-Za-z]*[0-9])(?=[0-9]*[A-Za-z])[A-Za-z0-9]{16})")
 
 _PASSKEY = re.compile(rf"(%2[Ff]|%3[Dd]|/|=)({_ENCRYPTED.pattern}|[A-Za-z0-9]{{16}}[A-Za-z0-9_-]*+)")
 """The user's passkey in the URL of a private tracker."""
@@ -154,11 +152,6 @@ def _is_token(text: str) -> bool:
 
 def _name_of(header: str) -> str:
     return lower(header.partition(":")[0].strip())
-
-
-def has_token(text: str) -> bool:
-    """Return whether a part of the text looks like a token, which nobody can guess."""
-    return _TOKEN.search(text) is not None
 
 
 def is_encrypted(text: str) -> bool:

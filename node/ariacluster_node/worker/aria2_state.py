@@ -147,6 +147,9 @@ class Aria2State:
             alone = {"split": "1", "max-connection-per-server": "1"}
             index = task.spec.urls.index(mirror)
             spec = msgspec.structs.replace(spec, urls=(spec.urls[index],), options={**spec.options, **alone})
+        elif task.document and task.failures and task.failures[-1].code == retry.CANNOT_RESUME:
+            # aria2 knows the sizes from the document, and so asks for ranges without testing whether the server has them.
+            spec = msgspec.structs.replace(spec, options={**spec.options, "split": "1"})
         elif retry.had_range_mismatch(task):
             spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
@@ -198,11 +201,6 @@ class Aria2State:
                 self.attempts.pop(gid, None)
                 self.downloads.pop(gid, None)
         return errors
-
-    async def remove(self, gid: str) -> None:
-        """Remove one download. Raises its error."""
-        if error := (await self.remove_all([gid]))[0]:
-            raise error
 
     async def reorder(self, tasks: Mapping[str, Task]) -> None:
         """Let urgent downloads start before the others that wait."""

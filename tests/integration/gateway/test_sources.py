@@ -1,8 +1,12 @@
 """Mirrors, Metalinks and redirects that lead to another file, or to somebody else, than before."""
 
+import asyncio
 import base64
 import hashlib
 from collections.abc import Awaitable, Callable
+
+import aiohttp
+import pytest
 
 from ariacluster.domain.metalink import V4
 from tests.integration.gateway.downloading import (
@@ -15,6 +19,7 @@ from tests.integration.gateway.downloading import (
     content,
     ended,
     first_error,
+    messages,
     small_file,
     wait_for,
 )
@@ -31,8 +36,22 @@ NEW = OLD[:32_768] + LARGE[4_032_768:]
 SLOW = {"split": "1", "max-download-limit": "800K"}
 
 
-def metalink(url: str, more: str = "", name: str = "f.bin") -> bytes:
-    return f'<metalink xmlns="{V4}"><file name="{name}">{more}<url>{url}</url></file></metalink>'.encode()
+def metalink(url: str, more: str = "", *names: str) -> bytes:
+    files = "".join(f'<file name="{name}">{more}<url>{url}</url></file>' for name in names or ["f.bin"])
+    return f'<metalink xmlns="{V4}">{files}</metalink>'.encode()
+
+
+def hashes_of(body: bytes, piece_bytes: int = 262_144) -> str:
+    pieces = (hashlib.sha1(body[at : at + piece_bytes]).hexdigest() for at in range(0, len(body), piece_bytes))
+    return (
+        f'<size>{len(body)}</size><hash type="sha-256">{hashlib.sha256(body).hexdigest()}</hash>'
+        f'<pieces length="{piece_bytes}" type="sha-1">{"".join(f"<hash>{one}</hash>" for one in pieces)}</pieces>'
+    )
+
+
+def without_length(body: bytes) -> Response:
+    head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
+    return Response(head=head, body=b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body))
 
 
 async def change_during_pause(node: Node, task_id: str, change: Callable[[], object]) -> bytes | None:
@@ -46,13 +65,14 @@ async def change_during_pause(node: Node, task_id: str, change: Callable[[], obj
     return await content(node, task) if task["status"] == "completed" else None
 
 
-async def metalink_lists_the_next_version(node: Node, new: bytes = NEW, *, has_size: bool = False) -> None:
+async def metalink_lists_the_next_version(
+    node: Node, new: bytes = NEW, describe: Callable[[bytes], str] = lambda _: ""
+) -> None:
     versions = [OLD]
 
     def serve(request: Request) -> Response:
         if request.path == "/f.meta4":
-            size = f"<size>{len(versions[-1])}</size>" if has_size else ""
-            return Response(200, {}, metalink(f"{server.url}/{len(versions)}/f.bin", size))
+            return Response(200, {}, metalink(f"{server.url}/{len(versions)}/f.bin", describe(versions[-1])))
         return file(request, versions[-1], {"ETag": f'"{len(versions)}"'})
 
     async with scripted(serve) as server:
@@ -91,7 +111,7 @@ async def metalink_lists_another_name(node: Node) -> None:
 
     def serve(request: Request) -> Response:
         is_document = request.path == "/f.meta4"
-        return Response(200, {}, metalink(f"{server.url}/f", name=names[-1])) if is_document else file(request, OLD)
+        return Response(200, {}, metalink(f"{server.url}/f", "", names[-1])) if is_document else file(request, OLD)
 
     async with scripted(serve) as server:
         task_id = await add(node, f"{server.url}/f.meta4", options=SLOW)
@@ -105,7 +125,7 @@ async def link_to_metalink_expires(node: Node, path: str) -> None:
             return file(request, OLD)
         if is_expired:
             return Response(200, {"Content-Type": "text/html"}, b"<html>Link expired")
-        return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/f", name="d/f.bin"))
+        return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/f", "", "d/f.bin"))
 
     is_expired: list[bool] = []
     async with scripted(serve) as server:
@@ -144,10 +164,56 @@ async def length_comes_or_goes(node: Node, *, has_length_first: bool) -> None:
         await assert_downloads(node, f"{server.url}/f.bin", OLD)
 
 
+async def file_is_deselected(node: Node) -> None:
+    async with scripted(lambda request: file(request, OLD)) as server:
+        document = base64.b64encode(metalink(f"{server.url}/f", "", "d/a.bin", "d/b.bin")).decode()
+        task_id = await add(node, metalink=document, options=SLOW)
+        await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 2_500_000)
+        await node.call("PATCH", f"/tasks/{task_id}", {"options": {"select-file": "1", "max-download-limit": None}})
+        assert [one["length"] for one in (await ended(node, task_id))["files"]] == [len(OLD)]
+
+
+async def link_to_metalink_leads_to_the_file(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        if request.path == "/mirror":
+            return Response(404) if is_direct else file(request, OLD)
+        if is_direct:
+            return file(request, NEW)
+        return Response(200, {"Content-Type": "application/metalink4+xml"}, metalink(f"{server.url}/mirror"))
+
+    is_direct: list[bool] = []
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/get", options=SLOW)
+        is_new = await change_during_pause(node, task_id, lambda: is_direct.append(True)) == NEW
+    assert is_new
+
+
+async def first_bytes_come_after_another_range(node: Node) -> None:
+    """The next version has the same size and date, as on another machine of the site, but other first bytes."""
+    versions = [OLD]
+
+    async def serve(request: Request) -> Response:
+        await asyncio.sleep(0.2 if request.headers.get("Range", "bytes=0").startswith("bytes=0") else 0)
+        headers = {"ETag": f'"{len(versions)}"', "Last-Modified": "Wed, 01 Jan 2025 00:00:00 GMT"}
+        return file(request, versions[-1], headers)
+
+    async with scripted(serve) as server:
+        document = base64.b64encode(metalink(f"{server.url}/f", f"<size>{len(OLD)}</size>")).decode()
+        task_id = await add(node, metalink=document, options=SLOW | {"split": "2"})
+        is_new = await change_during_pause(node, task_id, lambda: versions.append(OLD[::-1])) == OLD[::-1]
+    assert is_new
+
+
 async def test_sources_with_other_files_are_never_mixed(node: Node) -> None:
     cases: dict[str, Callable[[Node], Awaitable[None]]] = {
         "next version": metalink_lists_the_next_version,
-        "next size": lambda node: metalink_lists_the_next_version(node, NEW[:-5000], has_size=True),
+        "next size": lambda node: metalink_lists_the_next_version(
+            node, NEW[:-5000], lambda body: f"<size>{len(body)}</size>"
+        ),
+        "next pieces": lambda node: metalink_lists_the_next_version(node, NEW, hashes_of),
+        "deselected": file_is_deselected,
+        "file instead": link_to_metalink_leads_to_the_file,
+        "late first bytes": first_bytes_come_after_another_range,
         "redirect to FTP": link_redirects_to_the_next_version_on_ftp,
         "FTP mirror": ftp_mirror_has_another_file,
         "hash": hash_has_another_spelling,
@@ -171,6 +237,53 @@ async def test_metalink_mirror_may_redirect_to_ftp_or_label_its_file_as_html(nod
             document = metalink(f"{server.url}/x", f"<size>{len(body)}</size>", "app.version")
             task = await ended(node, await add(node, metalink=base64.b64encode(document).decode()))
             assert await content(node, task) == body
+
+
+async def test_metalink_works_with_servers_that_send_no_ranges(node: Node) -> None:
+    async def download(response: Response) -> bytes | list[str]:
+        async with scripted(lambda _: response) as server:
+            document = base64.b64encode(metalink(f"{server.url}/f", f"<size>{len(OLD)}</size>")).decode()
+            task = await wait_for(node, await add(node, metalink=document), lambda task: len(task["failures"]) > 1)
+            await node.post(f"/tasks/{task['id']}/pause")
+            return await content(node, task) if task["status"] == "completed" else messages(task)
+
+    responses = Response(200, {}, OLD), without_length(OLD), without_length(OLD + b"more")
+    plain, chunked, longer = await asyncio.gather(*map(download, responses))
+    assert (plain == OLD, chunked == OLD, isinstance(longer, list)) == (True, True, True)
+
+
+async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        listed = {"/outer.meta4": "inner.meta4", "/inner.meta4": "f.bin"}.get(request.path)
+        return Response(200, {}, metalink(f"{server.url}/{listed}", "", listed)) if listed else file(request, OLD)
+
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/outer.meta4", options=SLOW)
+        is_whole = await change_during_pause(node, task_id, lambda: None) == OLD
+    assert is_whole and "Range" in server.requests[-1].headers
+
+
+async def test_reader_gets_no_second_version_that_only_the_checksum_will_reveal(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        if is_replaced.is_set():
+            response = file(request, NEW, {"ETag": '"2"'})
+            response.rate = 1_000_000
+        else:
+            response = file(request, OLD)
+            response.cut, response.cut_when = 1_500_000, is_replaced
+        return response
+
+    is_replaced, checksum = asyncio.Event(), f"sha-256={hashlib.sha256(OLD).hexdigest()}"
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/f.bin", options={"split": "1"}, checksum=checksum)
+        await wait_for(node, task_id, lambda task: task["completed_bytes"])
+        url = f"http://{node.address}/tasks/{task_id}/files/1"
+        async with aiohttp.request("GET", url, headers={"Range": "bytes=0-1999999"}) as response:
+            await response.content.readexactly(1000)
+            is_replaced.set()
+            with pytest.raises(aiohttp.ClientPayloadError):
+                await response.read()
+        await node.call("DELETE", f"/tasks/{task_id}")
 
 
 async def test_response_without_the_file_does_not_complete(node: Node) -> None:
