@@ -27,7 +27,14 @@ from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.server import Gateway
 from ariacluster_node.gateway.session import Session
-from ariacluster_node.state.retry import BAD_TORRENT, FILE_CHANGED, FILE_SYSTEM_LIMIT, IO_ERROR
+from ariacluster_node.state.retry import (
+    BAD_TORRENT,
+    FILE_CHANGED,
+    FILE_SYSTEM_LIMIT,
+    IO_ERROR,
+    UNKNOWN_ERROR,
+    WRONG_CHECKSUM,
+)
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.clock import Clock, SystemClock
 from ariacluster_node.system.concurrency import Throttle
@@ -410,6 +417,8 @@ class Aria2Downloader:
             )
         if download.error_message:
             return replace(download, error_message=gateway.reveal(download.error_message))
+        if download.error_code == UNKNOWN_ERROR and any(file.is_chunked for file in gateway.files):
+            return replace(download, error_code=WRONG_CHECKSUM)  # aria2 gives no reason if the file's size was unknown
         if download.seeding and not should_seed(job):
             download = replace(download, seeding=False)
         if not (job.document and job.document.padding_size):

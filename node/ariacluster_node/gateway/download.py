@@ -76,8 +76,8 @@ class GatewayDownload:
         self.ftp_data_routes: dict[Address, Route] = {}
         """The ports that FTP servers have named for their data connections."""
         self.ftp_errors: dict[Address, GatewayError] = {}
-        self.other_error: GatewayError | None = None
-        """The last error of a web seed or tracker."""
+        self._last_error: GatewayError | None = None
+        """Of any address: a web seed or tracker has no `Mirror`, and a mirror forgets its error when a request succeeds."""
         self._on_change = on_change
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
@@ -141,7 +141,11 @@ class GatewayDownload:
         """Answer aria2's request for an address; see `PATH`. Raises `GatewayError`."""
         if number >= len(self._links):
             raise GatewayError(retry.NOT_FOUND, "failure.not_found")
-        return await self._links[number][1](self._link_at(number, suffix), wanted)
+        try:
+            return await self._links[number][1](self._link_at(number, suffix), wanted)
+        except GatewayError as error:
+            self._last_error = error
+            raise
 
     async def _send_file(self, file: RemoteFile, mirror: Mirror, _link: str, wanted: ByteRange) -> Reply:
         response = await file.open(mirror, wanted)
@@ -181,7 +185,6 @@ class GatewayDownload:
         try:
             response = await self.session.get(link, wanted.headers)
         except GatewayError as error:
-            self.other_error = error
             if error.retry_after:
                 self._delays[server] = now() + error.retry_after / 1000, error
             raise
@@ -225,7 +228,7 @@ class GatewayDownload:
         """The reason why aria2 has run out of addresses. Of several mirrors, the one that may work again decides."""
         failed = [file for file in self.files if file.mirrors and all(mirror.error for mirror in file.mirrors)]
         errors = [mirror.error for file in failed[:1] or self.files for mirror in file.mirrors if mirror.error]
-        return _most_hopeful([*errors, *self.ftp_errors.values(), *filter(None, [self.other_error])])
+        return _most_hopeful([*errors, *self.ftp_errors.values()]) or self._last_error
 
 
 def _most_hopeful(errors: Iterable[GatewayError]) -> GatewayError | None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import ssl
 import sys
 import weakref
 from collections.abc import Callable
@@ -85,6 +86,7 @@ class _ResponseFilter(asyncio.Protocol):
     def __init__(self, parser: asyncio.Protocol, transport: asyncio.Transport) -> None:
         self.response: Callable[[], LenientResponse | None] = lambda: None
         self._parser, self._transport = parser, transport
+        self._tls: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
         self._head: bytes | None = b""
         self._interim_heads = 0
         self._left = 0
@@ -174,7 +176,7 @@ class _ResponseFilter(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if response := self.response():
-            response.connection_lost(was_reset=exc is not None)
+            response.connection_lost(was_reset=exc is not None or _lacks_closure_alert(self._tls))
         self._parser.connection_lost(exc)
 
     def pause_writing(self) -> None:
@@ -182,3 +184,11 @@ class _ResponseFilter(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._parser.resume_writing()
+
+
+def _lacks_closure_alert(tls: ssl.SSLObject | None) -> bool:
+    """Return whether TLS has just broken off, so that a body without a length may be incomplete (RFC 9112, section 9.8)."""
+    try:
+        return tls is not None and bool(tls.read(1))
+    except ssl.SSLError as error:
+        return not isinstance(error, ssl.SSLZeroReturnError)

@@ -116,8 +116,8 @@ class Network:
         self.usual_reach = Reach.ANY if allow_local else Reach.OTHER_MACHINES
         self.block_bytes = MAX_BLOCK_BYTES
         self._lookup = lookup
-        self._check_certificate = check_certificate
-        self._tls = _create_tls_context(ca_file, check_certificate) if ca_file else None
+        self._ca_file, self._check_certificate = ca_file, check_certificate
+        self._tls = {True: _create_tls_context(ca_file, check_certificate)} if ca_file else {}
         self._loading_certificates = asyncio.Lock()
         self._pools: dict[tuple[Proxy | None, Reach], aiohttp.ClientSession] = {}
         self._reused: list[socket.socket] = []
@@ -192,12 +192,14 @@ class Network:
         except OSError:
             return []
 
-    async def tls_context(self) -> ssl.SSLContext:
+    async def tls_context(self, *, checks_name: bool = True) -> ssl.SSLContext:
         """Load the certificates at their first use, which saves an idle node 2 MB."""
         async with self._loading_certificates:
-            if self._tls is None:
-                self._tls = await asyncio.to_thread(_create_tls_context, None, self._check_certificate)
-        return self._tls
+            if checks_name not in self._tls:
+                context = await asyncio.to_thread(_create_tls_context, self._ca_file, self._check_certificate)
+                context.check_hostname &= checks_name
+                self._tls[checks_name] = context
+        return self._tls[checks_name]
 
     async def pool(self, route: Route) -> aiohttp.ClientSession:
         """Return the shared client for a route. It tunnels through the proxy, unless a request has the argument `proxy`."""
@@ -242,7 +244,9 @@ class Network:
         route, timeout = await self._resolve(target, proxy, reach), timeouts.sock_read
         assert timeouts.sock_connect is not None
         assert timeout is not None
-        tls = await self.tls_context() if request.is_ssl() else None
+        # OpenSSL lets no wildcard match a name with an underscore, as storage buckets have. curl and browsers do.
+        has_underscore = self._check_certificate and "_" in target.host
+        tls = await self.tls_context(checks_name=not has_underscore) if request.is_ssl() else None
         reader, writer = await self.open_stream(
             route, target, timeouts.sock_connect, timeout, tunnels=not request.proxy
         )
@@ -259,6 +263,8 @@ class Network:
                 if secured is None:
                     raise ConnectionResetError
                 transport = secured
+                if has_underscore:
+                    _check_name(target.host, transport.get_extra_info("peercert"))
         except LIBRARY_ERRORS as error:
             transport.abort()
             raise translate(error, request.url.host_port_subcomponent or target.host, proxy) from None
@@ -285,6 +291,17 @@ def _family(address: str) -> socket.AddressFamily:
 def _handshake(host: str, timeout: float) -> dict[str, Any]:
     """Return the arguments for `start_tls`. Its timeout must not come first, because it looks like a closed connection."""
     return {"server_hostname": host.strip("[]").rstrip("."), "ssl_handshake_timeout": timeout + 1}
+
+
+def _check_name(host: str, certificate: Mapping[str, Any]) -> None:
+    """Raise `SSLCertVerificationError` unless the certificate is for this host (RFC 9525, section 6.3)."""
+    names = {name.lower() for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"}
+    host = host.rstrip(".")
+    domain = host.partition(".")[2]
+    if host not in names and not ("." in domain and f"*.{domain}" in names):
+        error = ssl.SSLCertVerificationError()
+        error.verify_message = f"Hostname mismatch, certificate is not valid for '{host}'."
+        raise error
 
 
 class _Protocol(ResponseHandler):

@@ -33,6 +33,7 @@ from ariacluster_node.gateway.versions import (
     Version,
     compare,
     is_clock,
+    lacks_validators,
     share_validator,
     version_of,
     without_differences,
@@ -258,10 +259,12 @@ class RemoteFile:
         seen = await self._read_version(response)
         if self._spec.listed_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
-        if self._versions:
-            self._check_replacement(mirror, response, seen)
-        if not response.extent.start:
-            self._check_page(response, seen, is_named=bool(disposition))
+        if (known := self._versions.get(mirror.key)) and response.extent.start:
+            is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
+            if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
+        if self._session.options.get(KEEP_PAGE) != "true":
+            self._check_page(mirror, response, seen, is_named=bool(disposition))
         seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
@@ -304,44 +307,36 @@ class RemoteFile:
             is_encoded = encoding_of(response.headers) in ("gzip", "x-gzip", "deflate")
             links = [response.url, *(one.link for one in self.mirrors)] if is_encoded else []
             names = [self.name, self.final_name, *map(name_of_url, links)]
-            # Servers label a .tar.gz as encoded, and a checksum is that of the bytes as they are sent.
-            is_wanted_as_sent = self._spec.key or self._spec.has_checksum or any(map(is_compressed, names))
-            if is_encoded and not is_wanted_as_sent:
+            # Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
+            size, listed = response.extent.size, self._spec.listed_size
+            is_stored = size == listed if listed else size and self._spec.has_checksum
+            if is_encoded and not (is_stored or any(map(is_compressed, names))):
                 await response.decompress()
             # An error page in place of such a file may be compressed, too.
             may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
             await response.read_head(decoded=is_encoded and may_be_page)
         return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
 
-    def _check_page(self, response: Response, seen: Version, *, is_named: bool) -> None:
-        """Note that the first response seems to be a page. It is still downloaded, because that is only a guess."""
-        is_confirmed = self._spec.has_checksum or 0 < seen.size == self._spec.listed_size
-        if is_confirmed or self._session.options.get(KEEP_PAGE) == "true":
-            return
-        name = self._spec.name or self.final_name or self.name
+    def _check_page(self, mirror: Mirror, response: Response, seen: Version, *, is_named: bool) -> None:
+        """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file.
+
+        For the first response to a task's own link, only set `page`. The download goes on, because that is only a guess.
+        """
+        first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
+        name, size = self._spec.name or self.final_name or self.name, first.size if first else self._spec.size
         is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
-        if is_blank or error_pages.is_page(
-            name, seen.media_type, seen.size, response.head, expected_size=self._spec.size, is_named=is_named
-        ):
+        is_page = is_blank or error_pages.is_page(
+            name, seen.media_type, seen.size, response.head, expected_size=size, is_named=is_named
+        )
+        if first and not (seen.head and seen.head == first.head):
+            is_redirected = response.url != mirror.link
+            is_placeholder = error_pages.replaces(self.name, size, seen.media_type, seen.size, redirected=is_redirected)
+            if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
+                raise self._got_page(response, seen)
+        elif is_page and not (self._spec.has_checksum or 0 < seen.size == self._spec.listed_size):
             if self._spec.key:
                 raise self._got_page(response, seen)  # another mirror may have the file
             self.page = error_pages.summary_of(response.head, seen.media_type)
-
-    def _check_replacement(self, mirror: Mirror, response: Response, seen: Version) -> None:
-        """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file."""
-        known = self._versions.get(mirror.key)
-        if known and response.extent.start:
-            is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
-            if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
-        first = known or next(iter(self._versions.values()))
-        if (seen.head and seen.head == first.head) or self._session.options.get(KEEP_PAGE) == "true":
-            return
-        is_redirected = response.url != mirror.link
-        if response.extent.size == 0 or error_pages.replaces(
-            self.name, first.size, seen.media_type, seen.size, redirected=is_redirected
-        ):
-            raise self._got_page(response, seen)
 
     def _got_page(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)
@@ -382,6 +377,8 @@ class RemoteFile:
         kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
         kept = replace(kept, head=kept.head or seen.head or known.head)
         verdict = compare(known, seen)
+        if verdict is Verdict.SAME and lacks_validators(known, seen):  # some servers send them only without a range
+            verdict = compare(known, seen := await ask_again())
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
             if is_clock(known, seen, await ask_again()):

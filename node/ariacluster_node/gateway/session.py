@@ -20,6 +20,7 @@ from ariacluster.domain.task_validation import check_link
 from ariacluster.domain.url_parser import PORTS, Url, split
 from ariacluster.messages import message
 from ariacluster.protocol.routes import OUTGOING
+from ariacluster_node.gateway.cookies import Cookies
 from ariacluster_node.gateway.errors import (
     LIBRARY_ERRORS,
     GatewayError,
@@ -47,8 +48,6 @@ SUCCESSES = frozenset({200, 203, 206})
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
-MAX_COOKIE_FOLDERS = 64
-
 MAX_SERVER_CHARS = 260
 """The longest host name (RFC 1035, section 2.3.4), and a port."""
 
@@ -59,7 +58,7 @@ HEAD_BYTES = 1024
 """The first bytes of a file show whether it is a page, and tell most versions apart."""
 
 HEAD_TIMEOUT_S = 2.0
-"""A server that trickles is judged by what it has sent until then."""
+"""A server that trickles is judged by what it has sent this long after its first byte."""
 
 TRANSFER_HEADERS = frozenset(
     {
@@ -97,6 +96,7 @@ class Response:
         self._reopen: Reopen | None = None
         self._inflater: zlib._Decompress | None = None
         self._first = self._compressed = b""
+        self._is_size_assumed = False
 
     @property
     def head_hash(self) -> str:
@@ -118,8 +118,10 @@ class Response:
         `decoded`: decompress them there, although the body stays as it is.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(HEAD_TIMEOUT_S):
+            async with asyncio.timeout(None) as timeout:
                 while len(self._first) < HEAD_BYTES:
+                    if self._first and timeout.when() is None:
+                        timeout.reschedule(asyncio.get_running_loop().time() + HEAD_TIMEOUT_S)
                     if not (block := await self._read()):
                         if self.extent.length is None:
                             self.extent = self.extent._replace(length=len(self._first), size=len(self._first))
@@ -138,20 +140,20 @@ class Response:
         self._reopen, (start, length, size) = reopen, self._part
         if self._inflater:
             self._stop = size
-        elif length is None and known_size > start:
-            # aria2 refuses a response without a length if it knows the size, and a closed connection looks like the end.
-            self.extent = Extent(start, known_size - start, known_size)
         elif length:
             size = size or known_size or None
             self._stop = size and max(start + length, min(stop or size, size))
             self.extent = Extent(start, self._stop and self._stop - start, size)
+        if self.extent.length is None and known_size > start:
+            # aria2 refuses a response without a length if it knows the size, and a closed connection looks like the end.
+            self.extent, self._is_size_assumed = Extent(start, known_size - start, known_size), True
 
     async def blocks(self) -> AsyncIterator[bytes]:
         """Yield the body, exactly as long as `extent` says. Raises `GatewayError` if it breaks off."""
         left, block = self.extent.length, self._first
         while left != 0 and (block := block or await self._read()):
             # aria2 completes the file with its last byte, so a body without a length must prove first that it ends there.
-            if left and left <= len(block) and self._part.length is None and (block[left:] or await self._read()):
+            if self._is_size_assumed and left and left <= len(block) and (block[left:] or await self._read()):
                 raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self.extent.size))
             yield block[:left]
             left, block = None if left is None else max(0, left - len(block)), b""
@@ -237,7 +239,7 @@ class Session:
         hosts = options.get(TRUSTED_HOSTS, "").replace(",", " ").split()
         self._trusted_hosts = [f"{self._scheme}://{host}" for host in hosts]
         self._lines = [*([options["header"]] if "header" in options else []), *headers]
-        self._cookies: aiohttp.CookieJar | None = None
+        self._cookies = Cookies()
         self._digests: dict[URL, aiohttp.DigestAuthMiddleware] = {}
         """By server that has asked for Digest authentication (RFC 7616)."""
 
@@ -321,10 +323,7 @@ class Session:
                 user, _, password = login.decode(errors="replace").partition(":")
                 self._digests[parsed.origin()] = aiohttp.DigestAuthMiddleware(user, password)
                 raw = await self._request(route, method, parsed, headers, login)
-            if "Set-Cookie" in raw.headers:
-                if self._cookies is None:
-                    self._cookies = aiohttp.CookieJar(unsafe=True, quote_cookie=False)  # `unsafe`: also of IP addresses
-                self._cookies.update_cookies_from_headers(raw.headers.getall("Set-Cookie"), parsed)
+            self._cookies.store(str(parsed), raw.headers.getall("Set-Cookie", ()))
         except LIBRARY_ERRORS as error:
             raise translate(error, server, route.proxy if route else None) from None
         return raw
@@ -375,10 +374,11 @@ class Session:
         for name, value in self._default_headers(referer, has_origin="Origin" in headers):
             if value:
                 headers.setdefault(name, value)
-        if self._cookies is not None and (received := self._cookies.filter_cookies(_shallow(parsed))):
+        if received := self._cookies.pairs_for(str(parsed)):
+            names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
-            kept = [pair for pair in entered if pair and pair.partition("=")[0] not in received]
-            headers["Cookie"] = "; ".join([*kept, *(f"{name}={one.coded_value}" for name, one in received.items())])
+            kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]
+            headers["Cookie"] = "; ".join([*kept, *received])
         return headers
 
     def _default_headers(self, referer: str, *, has_origin: bool) -> Iterator[tuple[str, str]]:
@@ -400,13 +400,14 @@ def name_of_server(url: str) -> str:
 
 
 def _resolve(base: str, reference: str) -> str:
-    target = _parse(base).join(_parse(reference))
+    start, target = _parse(base), _parse(reference)
+    if not (
+        target.scheme or target.raw_authority or target.raw_path[:1] in "/"
+    ):  # yarl would decode the folders of `base`
+        path = f"{start.raw_path.rpartition('/')[0]}/{target.raw_path}"
+        target = URL.build(path=path, query_string=target.raw_query_string, encoded=True)
+    target = start.join(target)
     return str(target.join(target.relative()))  # yarl removes dot segments only from a relative reference
-
-
-def _shallow(url: URL) -> URL:
-    """Return the address with no more folders than a cookie's path has. The cookie jar takes quadratic time for them."""
-    return url.with_path("/".join(url.raw_path.split("/", MAX_COOKIE_FOLDERS)[:MAX_COOKIE_FOLDERS]), encoded=True)
 
 
 def _parse(link: str) -> URL:

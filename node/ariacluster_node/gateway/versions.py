@@ -109,6 +109,11 @@ def is_clock(known: Version, seen: Version, again: Version) -> bool:
     return has_moved and max(ages) - min(ages) <= 1000  # both are rounded to seconds
 
 
+def lacks_validators(known: Version, seen: Version) -> bool:
+    """Return whether a response has none of the kinds of validators that an earlier one had."""
+    return bool(known.etag or known.modified) and not ((known.etag and seen.etag) or (known.modified and seen.modified))
+
+
 def share_validator(one: Version, other: Version) -> bool:
     return bool(one.etag and one.etag == other.etag) or bool(one.modified and one.modified == other.modified)
 

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from ariacluster_node.gateway.session import HEAD_TIMEOUT_S
 from tests.integration.gateway.downloading import (
     LARGE,
     MARKS,
@@ -20,7 +21,7 @@ from tests.integration.gateway.downloading import (
     wait_for,
 )
 from tests.support.nodes import Node
-from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+from tests.support.servers.scripted import Request, Response, file, listening, redirect, scripted
 
 pytestmark = MARKS
 
@@ -39,6 +40,7 @@ class Replacement(NamedTuple):
     delay_s: float = 0
     if_range: bool = True
     is_redirected: bool = False
+    has_bare_ranges: bool = False
 
 
 REPLACEMENTS = {
@@ -56,6 +58,7 @@ REPLACEMENTS = {
     "the same ETag, another date": Replacement(lambda n: {"ETag": '"1"', "Last-Modified": DATES[n]}, NEW[::-1]),
     "only larger": Replacement(lambda _: {}, NEW + b"more"),
     "only shorter than the part": Replacement(lambda _: {}, NEW[:1_500_000]),
+    "no validators with a range": Replacement(if_range=False, has_bare_ranges=True),
     "behind a redirect": Replacement(is_redirected=True),
 }
 
@@ -69,7 +72,8 @@ async def test_replaced_file_is_downloaded_in_one_version(node: Node) -> None:
                 return redirect(f"/{is_replaced}/f.bin")
             if is_replaced:
                 await asyncio.sleep(case.delay_s if len(server.requests) <= requests_before + 2 else 0)
-                return file(request, case.new, case.headers(1), if_range=case.if_range)
+                headers = {} if case.has_bare_ranges and "Range" in request.headers else case.headers(1)
+                return file(request, case.new, headers, if_range=case.if_range)
             response = file(request, OLD, case.headers(0))
             response.cut, response.cut_when = 0 if "Range" in request.headers else len(OLD) // 2, breaks
             return response
@@ -270,6 +274,17 @@ async def test_redirect_to_a_login_page_needs_a_new_link(node: Node, page: Respo
     async with scripted(lambda request: page if request.path == "/login.html" else redirect("/login.html")) as server:
         task = await ended(node, await add(node, f"{server.url}/{name}"))
     assert (task["status"], task["needs_link"]) == ("failed", True)
+
+
+async def test_error_page_is_recognized_long_after_its_headers(node: Node) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n")
+        await asyncio.sleep(HEAD_TIMEOUT_S + 0.5)
+        writer.write(PAGE)
+
+    async with listening(serve) as address:
+        assert "Link expired" in await first_error(node, f"http://{address}/f.zip")
 
 
 GOOD_FILES = {

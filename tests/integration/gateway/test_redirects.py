@@ -43,6 +43,13 @@ async def test_location_is_resolved_as_in_rfc_3986(node: Node, location: str, ta
     assert [request.target for request in server.requests] == ["/a/b/f.bin?step=1", target]
 
 
+@pytest.mark.parametrize("folder", ["My%20Files", "group%2Fproject", "C%23", "/double"])
+async def test_relative_location_keeps_the_folder_as_it_is_written(node: Node, folder: str) -> None:
+    async with scripted(lambda request: small_file(request) if request.query else redirect("g.bin?a=%2F")) as server:
+        await assert_downloads(node, f"{server.url}/{folder}/latest")
+    assert server.requests[-1].target == f"/{folder}/g.bin?a=%2F"
+
+
 async def test_every_kind_of_redirect_is_followed(node: Node) -> None:
     statuses = [301, 302, 303, 307, 308] * 3
 
@@ -61,6 +68,7 @@ async def test_every_kind_of_redirect_is_followed(node: Node) -> None:
         ("session=2; HttpOnly", {"session=2", "theme=dark"}),
         ("pass=a/b+c==", {"session=1", "theme=dark", "pass=a/b+c=="}),
         ('pass={"a":1,"b":[2]}; SameSite=Lax; Odd', {"session=1", "theme=dark", 'pass={"a":1,"b":[2]}'}),
+        ('pass="2|a=b"', {"session=1", "theme=dark", 'pass="2|a=b"'}),
         ("pass=2; Path=/elsewhere", {"session=1", "theme=dark"}),
     ],
 )

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import gzip
 import hashlib
 from collections.abc import Awaitable, Callable
 
@@ -25,7 +26,7 @@ from tests.integration.gateway.downloading import (
 )
 from tests.support.nodes import Node
 from tests.support.servers import ftp
-from tests.support.servers.scripted import Request, Response, file, redirect, scripted
+from tests.support.servers.scripted import Request, Response, chunked, file, redirect, scripted
 
 pytestmark = MARKS
 
@@ -47,11 +48,6 @@ def hashes_of(body: bytes, piece_bytes: int = 262_144) -> str:
         f'<size>{len(body)}</size><hash type="sha-256">{hashlib.sha256(body).hexdigest()}</hash>'
         f'<pieces length="{piece_bytes}" type="sha-1">{"".join(f"<hash>{one}</hash>" for one in pieces)}</pieces>'
     )
-
-
-def without_length(body: bytes) -> Response:
-    head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
-    return Response(head=head, body=b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body))
 
 
 async def change_during_pause(node: Node, task_id: str, change: Callable[[], object]) -> bytes | None:
@@ -247,9 +243,31 @@ async def test_metalink_works_with_servers_that_send_no_ranges(node: Node) -> No
             await node.post(f"/tasks/{task['id']}/pause")
             return await content(node, task) if task["status"] == "completed" else messages(task)
 
-    responses = Response(200, {}, OLD), without_length(OLD), without_length(OLD + b"more")
-    plain, chunked, longer = await asyncio.gather(*map(download, responses))
-    assert (plain == OLD, chunked == OLD, isinstance(longer, list)) == (True, True, True)
+    responses = Response(200, {}, OLD), chunked(OLD), chunked(OLD + b"more")
+    plain, unsized, longer = await asyncio.gather(*map(download, responses))
+    assert (plain == OLD, unsized == OLD, isinstance(longer, list)) == (True, True, True)
+
+
+async def test_checksum_and_metalink_describe_the_decoded_file(node: Node) -> None:
+    async with scripted(lambda _: chunked(gzip.compress(SMALL), "Content-Encoding: gzip")) as server:
+        url = f"{server.url}/f.bin"
+        await assert_downloads(node, url, checksum=f"sha-256={hashlib.sha256(SMALL).hexdigest()}")
+        for more in ("", f"<size>{len(SMALL)}</size>"):
+            await assert_downloads(node, "", metalink=base64.b64encode(metalink(url, more)).decode())
+        assert "checksum" in await first_error(node, url, checksum=f"sha-256={'0' * 64}")
+
+
+async def test_page_in_place_of_a_further_part_costs_nothing(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        if len(server.requests) > 1:
+            return Response(200, {"Content-Type": "application/octet-stream"}, b"<html>Too many connections")
+        response = file(request, OLD)
+        response.rate = 2_000_000
+        return response
+
+    async with scripted(serve) as server:
+        task = await assert_downloads(node, f"{server.url}/f.zip", OLD, options={"split": "2"})
+    assert len(server.requests) > 1 and not task["failures"]
 
 
 async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:

@@ -68,6 +68,12 @@ def redirect(location: str, status: int = 302, *, cookie: str = "") -> Response:
     return Response(status, {"Location": location} | ({"Set-Cookie": cookie} if cookie else {}))
 
 
+def chunked(body: bytes, *fields: str) -> Response:
+    """Return a response without a length. `fields`: further header lines."""
+    lines = ["HTTP/1.1 200 OK", "Transfer-Encoding: chunked", "Connection: close", *fields, "", ""]
+    return Response(head="\r\n".join(lines).encode(), body=b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body))
+
+
 def file(
     request: Request, body: bytes | memoryview, headers: Mapping[str, str] | None = None, *, if_range: bool = True
 ) -> Response:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
@@ -18,7 +18,7 @@ from tests.support.processes import until
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.proxies import proxying, relay
 from tests.support.servers.scripted import Response, listening, scripted
-from tests.unit.gateway.test_session import fetch
+from tests.unit.gateway.test_session import fetch, session
 
 ADDRESSES = {"files.test": ["2001:db8::1", "192.0.2.1"], "other.test": ["192.0.2.1"], "own.test": ["127.0.0.1"]}
 
@@ -40,6 +40,51 @@ async def trusting(secure: str, tmp_path: Path) -> AsyncIterator[Network]:
     network = Network(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
     yield network
     await network.close()
+
+
+@pytest.mark.parametrize(
+    ("host", "is_trusted", "works"),
+    [
+        ("my_bucket.files.test", True, True),
+        ("my_bucket.files.test", False, False),
+        ("my_bucket.other.test", True, False),
+        ("a.my_bucket.files.test", True, False),
+    ],
+)
+async def test_wildcard_covers_a_name_with_an_underscore(
+    tmp_path: Path, host: str, is_trusted: bool, works: bool
+) -> None:
+    async def loopback(_: str) -> list[str]:
+        return ["127.0.0.1"]
+
+    tls = own_certificate(tmp_path / "ca.pem", "*.files.test")
+    network = Network(loopback, allow_local=True, ca_file=tmp_path / "ca.pem" if is_trusted else None)
+    async with scripted(lambda _: Response(), tls=tls) as server:
+        with nullcontext() if works else pytest.raises(GatewayError, match="certificate"):
+            await fetch(network, server.url.replace("127.0.0.1", host))
+        await network.close()
+    assert bool(server.requests) is works
+
+
+@pytest.mark.parametrize("has_alert", [True, False])
+async def test_body_without_a_length_needs_the_closure_alert(tmp_path: Path, has_alert: bool) -> None:
+    has_head = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\nbody")
+        await has_head.wait()
+        if not has_alert:
+            writer.transport.abort()
+
+    tls = own_certificate(tmp_path / "ca.pem")
+    network = Network(look_up, allow_local=True, ca_file=tmp_path / "ca.pem")
+    async with listening(serve, tls=tls) as address:
+        with closing(await session(network, link := f"https://{address}/").get(link, {})) as response:
+            has_head.set()
+            with nullcontext() if has_alert else pytest.raises(GatewayError):
+                assert [block async for block in response.blocks()] == [b"body"]
+        await network.close()
 
 
 async def test_trusted_certificate_needs_no_root(trusting: Network, secure: str) -> None:

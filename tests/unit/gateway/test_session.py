@@ -185,6 +185,9 @@ class Recorder(asyncio.Protocol, asyncio.Transport):
     def is_closing(self) -> bool:
         return True
 
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return default
+
 
 @pytest.mark.parametrize("raw", TOLERATED.values(), ids=TOLERATED)
 async def test_odd_head_is_read_wherever_it_is_split(network: Network, raw: bytes) -> None:
