@@ -44,7 +44,8 @@ def extension_of(name: str) -> str:
 
 
 def is_compressed(name: str) -> bool:
-    return extension_of(name) in ("gz", "svgz", "tgz")
+    """Return whether the name is that of a gzip file, or of a numbered part of one."""
+    return extension_of(name.rstrip("0123456789").removesuffix(".")) in ("gz", "svgz", "tgz")
 
 
 def is_binary(name: str) -> bool:

@@ -1,37 +1,79 @@
-"""The cookies of one download (RFC 6265)."""
+"""The cookies of one download. Sections are those of RFC 6265.
 
-from collections.abc import Sequence
-from email.message import Message
-from http.cookiejar import CookieJar, DefaultCookiePolicy
-from types import SimpleNamespace
-from typing import Any
-from urllib.request import Request
+The jars of aiohttp and of the standard library change or drop cookies that browsers return, and take quadratic time for paths.
+"""
 
-MAX_COOKIES = 1000
+import math
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from email.utils import mktime_tz, parsedate_tz
+from typing import NamedTuple
+
+from yarl import URL
+
+from ariacluster.protocol.allowed_networks import ip_of
+
+MAX_COOKIES = 300
 """Each request looks at all of them. Browsers keep fewer than 200 for a site."""
 
-_POLICY = DefaultCookiePolicy(strict_domain=True, strict_ns_domain=DefaultCookiePolicy.DomainStrictNonDomain)
-"""As in browsers, a cookie without a domain is for its own host only, and none is for all of `co.uk`."""
+
+class _Cookie(NamedTuple):
+    """`expires` in seconds since the epoch."""
+
+    value: str
+    is_host_only: bool
+    is_secure: bool
+    expires: float
 
 
 class Cookies:
-    """Uses the standard library's jar, which returns a cookie as it was set. aiohttp's changes values and decodes paths."""
+    """`now` is in seconds since the epoch."""
 
     def __init__(self) -> None:
-        self._jar = CookieJar(_POLICY)
+        self._cookies: dict[tuple[str, str, str], _Cookie] = {}
+        """By name, domain and path."""
 
-    def store(self, url: str, fields: Sequence[str]) -> None:
-        """Keep the cookies in the Set-Cookie `fields` of the response from `url`."""
-        if fields and len(self._jar) < MAX_COOKIES:
-            headers = Message()
-            for field in fields:
-                headers["Set-Cookie"] = field.encode(errors="replace").decode()  # aiohttp can send only UTF-8
-            response: Any = SimpleNamespace(info=lambda: headers)
-            self._jar.extract_cookies(response, Request(url))
+    def store(self, url: URL, fields: Iterable[str], now: float) -> None:
+        """Keep the cookies in the Set-Cookie `fields` of the response from `url` (sections 5.2 and 5.3)."""
+        for field in fields:
+            # aiohttp can send only UTF-8.
+            (name, value), *others = map(_split_pair, field.encode(errors="replace").decode().split(";"))
+            attributes = {key.lower(): text.strip('"') for key, text in others}
+            host, domain = url.raw_host or "", attributes.get("domain", "").removeprefix(".").lower()
+            if not (path := attributes.get("path", "")).startswith("/"):
+                path = url.raw_path.rpartition("/")[0] or "/"
+            key = name, domain or host, path
+            has_room = key in self._cookies or len(self._cookies) < MAX_COOKIES
+            if name and has_room and (domain in ("", host) or ("." in domain and _is_below(host, domain))):
+                self._cookies[key] = _Cookie(value, not domain, "secure" in attributes, _expiry(attributes, now))
 
-    def pairs_for(self, url: str) -> list[str]:
-        """Return `NAME=VALUE` of each cookie for a request."""
-        if not self._jar:
-            return []
-        self._jar.add_cookie_header(request := Request(url))
-        return [pair for pair in request.get_header("Cookie", "").split("; ") if pair]
+    def pairs_for(self, url: URL, now: float) -> list[str]:
+        """Return `NAME=VALUE` of each cookie for a request, those with longer paths first (section 5.4)."""
+        host, wanted = url.raw_host or "", f"{url.raw_path}/"
+        return [
+            f"{name}={cookie.value}"
+            for (name, domain, path), cookie in sorted(self._cookies.items(), key=lambda item: -len(item[0][2]))
+            if host == domain or (not cookie.is_host_only and _is_below(host, domain))
+            if wanted.startswith(f"{path.removesuffix('/')}/")
+            if now < cookie.expires and (url.scheme == "https" or not cookie.is_secure)
+        ]
+
+
+def _split_pair(text: str) -> tuple[str, str]:
+    name, _, value = text.partition("=")
+    return name.strip(), value.strip()
+
+
+def _is_below(host: str, domain: str) -> bool:
+    return host.endswith(f".{domain}") and not ip_of(host)
+
+
+def _expiry(attributes: dict[str, str], now: float) -> float:
+    """Return when a cookie expires. Attributes that make no sense are ignored."""
+    if re.fullmatch(r"-?[0-9]{1,18}", seconds := attributes.get("max-age", "")):
+        return now + int(seconds)
+    with suppress(ValueError, OverflowError, IndexError):
+        if date := parsedate_tz(attributes.get("expires", "")[:64]):
+            return mktime_tz(date)
+    return math.inf

@@ -49,6 +49,13 @@ class Reply(NamedTuple):
     close: Callable[[], None] = lambda: None
 
 
+class FtpTransfer(NamedTuple):
+    """The way to an FTP data connection. `is_safe_to_end`: aria2 knows the file's size, or has got all of it."""
+
+    route: Route
+    is_safe_to_end: asyncio.Future[bool]
+
+
 Address = tuple[str, int]
 """Host and port."""
 
@@ -73,8 +80,8 @@ class GatewayDownload:
         """aria2 has the task's login, which it sends to every FTP or SFTP server."""
         self.ftp_servers: dict[Address, bool] = {}
         """True for those that have begun a transfer."""
-        self.ftp_data_routes: dict[Address, Route] = {}
-        """The ports that FTP servers have named for their data connections."""
+        self.ftp_transfers: dict[Address, FtpTransfer] = {}
+        """By the port that an FTP server has named for the data connection."""
         self.ftp_errors: dict[Address, GatewayError] = {}
         self._last_error: GatewayError | None = None
         """Of any address: a web seed or tracker has no `Mirror`, and a mirror forgets its error when a request succeeds."""

@@ -10,7 +10,7 @@ import struct
 
 from ariacluster.domain.url_parser import Url, split
 from ariacluster.messages import message
-from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.download import FtpTransfer, GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError, translate
 from ariacluster_node.gateway.ftp_replies import FtpReply, error_of, read_reply
 from ariacluster_node.gateway.network import Route
@@ -32,13 +32,15 @@ async def run_tunnel(
     """Copy bytes between aria2 and `server` (`host:port`) until one of them closes. Raises `GatewayError` before that."""
     session, target = download.session, split(f"ftp://{server}")
     address = target.host, target.port
-    data_route = download.ftp_data_routes.get(address)
+    transfer = download.ftp_transfers.get(address)
     # aria2 may learn of further servers after it has got the login: those in the torrent of a Metalink.
-    is_trusted = data_route or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
+    is_trusted = transfer or any(session.trusts(f"{scheme}://{server}") for scheme in ("ftp", "sftp"))
     if download.has_ftp_login and not is_trusted:
         raise GatewayError(retry.LOGIN_FAILED, message("failure.login_host", host=server))
     try:
-        route = data_route or await session.network.route(target, session.options, session.local_servers)
+        route = (
+            transfer.route if transfer else await session.network.route(target, session.options, session.local_servers)
+        )
         server_reader, server_writer = await session.network.open_stream(
             route, target, session.connect_timeout, session.timeout
         )
@@ -47,7 +49,7 @@ async def run_tunnel(
         raise
     try:
         writer.write(CONNECTED)
-        await asyncio.sleep(0 if data_route else GREETING_DELAY_S)
+        await asyncio.sleep(0 if transfer else GREETING_DELAY_S)
         if address in download.ftp_servers:
             await _ControlConnection(download, target, route, server_reader, server_writer).relay(reader, writer)
         else:
@@ -56,6 +58,8 @@ async def run_tunnel(
                 requests = group.create_task(_copy(reader, server_writer))
                 await _copy(server_reader, writer)
                 requests.cancel()
+            if transfer and not await transfer.is_safe_to_end:
+                _reset_on_close(writer)
     finally:
         server_writer.transport.abort()
 
@@ -76,6 +80,7 @@ class _ControlConnection:
         self._address, self._host = (target.host, target.port), name_of_server(f"ftp://{target.host}:{target.port}")
         self._folders: list[bytes] = []
         self._name, self._size = b"", 0
+        self._is_safe_to_end: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
     async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve aria2 until it hangs up, or the server refuses or fails. aria2 uses a connection for one transfer."""
@@ -88,7 +93,7 @@ class _ControlConnection:
                 writer.write(reply.data)
                 if verb == b"RETR":
                     has_served[self._address] = True
-                    await _copy(self._reader, writer)
+                    await self._await_transfer(writer)
                     return
                 if not (command := await reader.readline()):
                     return
@@ -99,6 +104,22 @@ class _ControlConnection:
             await reader.read()  # aria2 hangs up. If the tunnel did, aria2 would try again at once.
         except GatewayError as error:
             errors[self._address] = error
+        finally:
+            self._report(is_safe=False)
+
+    async def _await_transfer(self, writer: asyncio.StreamWriter) -> None:
+        """Without the file's size, only the last reply tells whether the data is complete. aria2 doesn't wait for it."""
+        if not self._size:
+            reply = await self._receive(timeout=False)
+            if error := error_of(reply, b"RETR", self._name, self._host):
+                raise error
+            writer.write(reply.data)
+        self._report(is_safe=True)
+        await _copy(self._reader, writer)
+
+    def _report(self, *, is_safe: bool) -> None:
+        if not self._is_safe_to_end.done():
+            self._is_safe_to_end.set_result(is_safe)
 
     async def _answer(self, verb: bytes, argument: bytes, command: bytes) -> FtpReply:
         if verb == b"PASV":
@@ -129,16 +150,17 @@ class _ControlConnection:
         # The name may have several addresses, and only this one expects the data connection.
         peer = (self._writer.get_extra_info("peername") or [""])[0]
         addresses = [peer] if peer in self._route.addresses else self._route.addresses
-        self._download.ftp_data_routes[self._address[0], port] = self._route._replace(addresses=addresses)
+        transfer = FtpTransfer(self._route._replace(addresses=addresses), self._is_safe_to_end)
+        self._download.ftp_transfers[self._address[0], port] = transfer
         return FtpReply(227, b"227 Entering Passive Mode (127,0,0,1,%d,%d)\r\n" % divmod(port, 256))
 
     async def _send(self, command: bytes) -> FtpReply:
         self._writer.write(command)
         return await self._receive()
 
-    async def _receive(self) -> FtpReply:
+    async def _receive(self, *, timeout: bool = True) -> FtpReply:
         try:
-            async with asyncio.timeout(self._download.session.timeout):
+            async with asyncio.timeout(self._download.session.timeout if timeout else None):
                 return await read_reply(self._reader)
         except (OSError, EOFError, ValueError) as error:
             raise translate(error, self._host) from None
@@ -150,6 +172,10 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             writer.write(block)
             await writer.drain()
     except OSError:
-        # Reset the other side, too: a normal end would complete a file of unknown size.
-        with contextlib.suppress(OSError):
-            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        _reset_on_close(writer)
+
+
+def _reset_on_close(writer: asyncio.StreamWriter) -> None:
+    """A normal end would complete a file of unknown size."""
+    with contextlib.suppress(OSError):
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

@@ -296,6 +296,8 @@ def _handshake(host: str, timeout: float) -> dict[str, Any]:
 def _check_name(host: str, certificate: Mapping[str, Any]) -> None:
     """Raise `SSLCertVerificationError` unless the certificate is for this host (RFC 9525, section 6.3)."""
     names = {name.lower() for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"}
+    subject = (pair for part in certificate.get("subject", ()) for pair in part)
+    names = names or {name.lower() for kind, name in subject if kind == "commonName"}
     host = host.rstrip(".")
     domain = host.partition(".")[2]
     if host not in names and not ("." in domain and f"*.{domain}" in names):

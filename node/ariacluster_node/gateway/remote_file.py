@@ -36,6 +36,7 @@ from ariacluster_node.gateway.versions import (
     lacks_validators,
     share_validator,
     version_of,
+    with_new_validators,
     without_differences,
 )
 from ariacluster_node.state import retry
@@ -46,6 +47,12 @@ MIN_RECORDED_BYTES = 256 * 1024
 
 NEXT_DATE_AFTER_S = 1.1
 """HTTP dates count seconds."""
+
+HANG_UP_S = 0.5
+"""Time for a server that allows only one connection to notice that the last one is closed."""
+
+_FIRST_BYTES = 64 * 1024
+"""Enough for `HEAD_BYTES` in any encoding, and little enough for a server to be done with at once."""
 
 METALINK_NAME = "linked document.meta4"
 
@@ -143,6 +150,8 @@ class RemoteFile:
         self._versions: Versions = {}
         """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
         self._is_named = self._has_sent = False
+        self._is_probing = False
+        """To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once."""
         # If a Metalink lists another size than before, aria2 gives up without a request.
         sizes = {one.size for one in record.versions.get(spec.key, {}).values()}
         if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
@@ -162,6 +171,9 @@ class RemoteFile:
         now = asyncio.get_running_loop().time
         if error := self.change or (mirror.error if now() < mirror.not_before else None):
             raise error.with_traceback(None)
+        if self._is_probing and wanted.start:
+            self._is_probing = False
+            await asyncio.sleep(HANG_UP_S)
         try:
             response = await self._open_any_address(mirror, wanted)
         except GatewayError as error:
@@ -169,6 +181,7 @@ class RemoteFile:
             if not for_reader:
                 self._note_change(mirror, error)
             raise
+        self._is_probing = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
         if not for_reader:
             size = max(self._spec.listed_size, *(one.size for one in self._versions.values()))
@@ -238,6 +251,8 @@ class RemoteFile:
             if isinstance(error, GatewayError):
                 error.is_redirected = response.url != mirror.link and self._has_sent
             raise
+        if response.is_closed:  # `_ask_again` has settled a doubt, which the next response won't raise
+            return await self._open_address(mirror, wanted, address, plain_hops)
         if response.extent.start == wanted.start:
             return response
         response.close()
@@ -263,8 +278,13 @@ class RemoteFile:
             is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
             if (is_text and seen.media_type != known.media_type) or seen.encoding != known.encoding:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
-        if self._session.options.get(KEEP_PAGE) != "true":
-            self._check_page(mirror, response, seen, is_named=bool(disposition))
+        self._check_page(mirror, response, seen, is_named=bool(disposition))
+        if known and response.status == 206 and lacks_validators(known, seen):
+            # Some servers leave them out because If-Range has matched, others always. This response must stay open, or it
+            # could be newer than the answer. If the server refuses a second one, If-Range is all that is left.
+            with suppress(GatewayError):
+                whole = await self._ask(mirror, response, ByteRange())
+                seen = replace(seen, etag=whole.etag, last_modified=whole.last_modified, date=whole.date)
         seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
@@ -305,23 +325,31 @@ class RemoteFile:
     async def _read_version(self, response: Response) -> Version:
         if not response.extent.start:
             is_encoded = encoding_of(response.headers) in ("gzip", "x-gzip", "deflate")
-            links = [response.url, *(one.link for one in self.mirrors)] if is_encoded else []
-            names = [self.name, self.final_name, *map(name_of_url, links)]
-            # Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
-            size, listed = response.extent.size, self._spec.listed_size
-            is_stored = size == listed if listed else size and self._spec.has_checksum
-            if is_encoded and not (is_stored or any(map(is_compressed, names))):
+            if is_encoded and not self._is_wanted_as_sent(response):
                 await response.decompress()
             # An error page in place of such a file may be compressed, too.
             may_be_page = media_type_of(response.headers) in error_pages.HTML and ".htm" not in self.name.lower()
             await response.read_head(decoded=is_encoded and may_be_page)
         return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
 
+    def _is_wanted_as_sent(self, response: Response) -> bool:
+        """Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form."""
+        links = [response.url, *(one.link for one in self.mirrors)]
+        names = [self.name, self.final_name, *map(name_of_url, links)]
+        if any(map(is_compressed, names)) or media_type_of(response.headers).endswith("gzip"):
+            return True
+        if self._spec.listed_size:
+            return response.extent.size == self._spec.listed_size
+        expects_gzip = self._session.options.get("http-accept-gzip") == "true"
+        return bool(response.extent.size and self._spec.has_checksum and not expects_gzip)
+
     def _check_page(self, mirror: Mirror, response: Response, seen: Version, *, is_named: bool) -> None:
         """Raise `GatewayError` for a page or placeholder, which must not count as a new version and cost the partial file.
 
         For the first response to a task's own link, only set `page`. The download goes on, because that is only a guess.
         """
+        if self._session.options.get(KEEP_PAGE) == "true":
+            return
         first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
         name, size = self._spec.name or self.final_name or self.name, first.size if first else self._spec.size
         is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)
@@ -377,18 +405,16 @@ class RemoteFile:
         kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
         kept = replace(kept, head=kept.head or seen.head or known.head)
         verdict = compare(known, seen)
-        if verdict is Verdict.SAME and lacks_validators(known, seen):  # some servers send them only without a range
-            verdict = compare(known, seen := await ask_again())
         if verdict is Verdict.CHECK_DATE:
             await asyncio.sleep(NEXT_DATE_AFTER_S)
             if is_clock(known, seen, await ask_again()):
-                return replace(kept, last_modified="", date=0)
+                return replace(kept, last_modified="", date=0, is_unsteady=True)
         elif verdict is Verdict.CHECK_HEAD and known.head:
             with_head = seen if seen.head else await ask_again()
             if with_head.head and compare(known, with_head) is not Verdict.CHANGED:
                 return without_differences(kept, seen)
         elif verdict is Verdict.SAME:
-            return kept
+            return with_new_validators(kept, seen)
         raise self._changed(mirror)
 
     async def _admit(self, mirror: Mirror, first: Version, seen: Version, ask_again: ReadVersion) -> None:
@@ -409,9 +435,18 @@ class RemoteFile:
             raise self._changed(mirror)
 
     async def _ask_again(self, mirror: Mirror, response: Response) -> Version:
+        """Close the response first, because many file hosts allow only one connection."""
+        response.close()
+        await asyncio.sleep(HANG_UP_S)
+        return await self._ask(mirror, response, ByteRange(0, _FIRST_BYTES if response.status == 206 else None))
+
+    async def _ask(self, mirror: Mirror, response: Response, wanted: ByteRange) -> Version:
+        """Return the version that the server of an earlier response has now. Raises `GatewayError`."""
         address = response.url if response.url == mirror.address else ""
-        with closing(await self._session.get(mirror.link, {}, address=address)) as again:
-            return await self._read_version(again)
+        with closing(await self._session.get(mirror.link, wanted.headers, address=address)) as again:
+            seen = await self._read_version(again)
+            self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)
+            return seen
 
     def _changed(self, mirror: Mirror) -> GatewayError:
         if self._has_sent or self.name not in self._record.partial_files:

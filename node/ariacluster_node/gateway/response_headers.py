@@ -34,6 +34,8 @@ def extent_of(status: int, headers: Mapping[str, str]) -> Extent | None:
     if (found := _CONTENT_RANGE.fullmatch(headers.get("Content-Range", "").strip())) is None:
         return None if status == 206 else Extent(0, length, length)
     start, stop, size = int(found[1]), int(found[2]) + 1, int(found[3]) if found[3] else None
+    if size and length == size - start == stop - start - 1:  # a script has given the size as the last position
+        stop = size
     if start < stop <= (stop if size is None else size) and length in (None, stop - start):
         return Extent(start, stop - start, size if status == 206 or start else size or stop)
     return None if status == 206 or start else Extent(0, length, length)

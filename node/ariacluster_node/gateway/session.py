@@ -89,6 +89,8 @@ class Response:
         """See `read_head`."""
         self._raw = raw
         if (extent := extent_of(raw.status, raw.headers)) is None:
+            if "Range" in raw.request_info.headers:
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
             raise translate(ValueError(), name_of_server(url))
         self.extent = self._part = extent
         # `_part`, `_position` and `_stop` count bytes as the server sends them. `_part` is the extent of `_raw`.
@@ -96,7 +98,7 @@ class Response:
         self._reopen: Reopen | None = None
         self._inflater: zlib._Decompress | None = None
         self._first = self._compressed = b""
-        self._is_size_assumed = False
+        self._is_size_assumed = self.is_closed = False
 
     @property
     def head_hash(self) -> str:
@@ -163,6 +165,7 @@ class Response:
     def close(self) -> None:
         """Return the connection to its pool, or close it if the body was not read to its end."""
         self._raw.release()
+        self.is_closed = True
 
     async def _read(self) -> bytes:
         try:
@@ -314,16 +317,13 @@ class Session:
             parsed = _parse(url).with_user(None).with_fragment(None)
             # The check must see the host that aiohttp will use.
             route = await self.network.route(split(str(parsed.origin())), self.options, self.local_servers)
-            headers = self._headers(link, url, parsed)
-            headers.update(extra)
-            raw = await self._request(route, method, parsed, headers, login)
+            raw = await self._request(route, method, parsed, self._headers(link, url, parsed, extra), login)
             is_digest = raw.status == 401 and raw.headers.get("WWW-Authenticate", "").lower().startswith("digest")
             if is_digest and login and not raw.request_info.headers.get("Authorization", "").startswith("Digest"):
                 raw.release()
                 user, _, password = login.decode(errors="replace").partition(":")
                 self._digests[parsed.origin()] = aiohttp.DigestAuthMiddleware(user, password)
-                raw = await self._request(route, method, parsed, headers, login)
-            self._cookies.store(str(parsed), raw.headers.getall("Set-Cookie", ()))
+                raw = await self._request(route, method, parsed, self._headers(link, url, parsed, extra), login)
         except LIBRARY_ERRORS as error:
             raise translate(error, server, route.proxy if route else None) from None
         return raw
@@ -334,14 +334,13 @@ class Session:
         proxy, proxy_url, digest = route.proxy, None, self._digests.get(url.origin()) if login else None
         # As in aria2 and curl, Basic (RFC 7617) is sent unasked: some servers answer 404 without it.
         if login and digest is None and "Authorization" not in headers:
-            headers = CIMultiDict(headers, Authorization=f"Basic {base64.b64encode(login).decode()}")
+            headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
         tunnels = url.scheme == "https" or self.options.get("proxy-method") == "tunnel"
         if proxy and not proxy.is_socks and not tunnels:
             proxy_url = URL(f"{proxy.scheme}://{proxy.host}:{proxy.port}")
-            headers = headers.copy()
             headers.update(login_headers(proxy))
         client = await self.network.pool(route)
-        return await client.request(
+        raw = await client.request(
             method,
             url,
             headers=headers,
@@ -351,6 +350,8 @@ class Session:
             read_bufsize=self.network.block_bytes * 5 // 8,  # aiohttp pauses at twice this, so not after every block
             middlewares=(digest,) if digest else (),
         )
+        self._cookies.store(url, raw.headers.getall("Set-Cookie", ()), self.clock.now() / 1000)
+        return raw
 
     def _login(self, link: str, url: str) -> bytes:
         """Return `USER:PASSWORD` for a request: from its address, its link, or the options. Empty if there is none."""
@@ -361,7 +362,7 @@ class Session:
         user = self.options.get(f"{prefix}-user") if self.trusts(url) else None
         return f"{user}:{self.options.get(f'{prefix}-passwd', '')}".encode() if user else b""
 
-    def _headers(self, link: str, url: str, parsed: URL) -> CIMultiDict[str]:
+    def _headers(self, link: str, url: str, parsed: URL, extra: Mapping[str, str]) -> CIMultiDict[str]:
         """Return the headers for `url`, to which `link` has led. As in aria2, a header overrides an option."""
         lines, referer = self._lines, self.options.get("referer", "")
         if referer == "*":
@@ -374,11 +375,12 @@ class Session:
         for name, value in self._default_headers(referer, has_origin="Origin" in headers):
             if value:
                 headers.setdefault(name, value)
-        if received := self._cookies.pairs_for(str(parsed)):
+        if received := self._cookies.pairs_for(parsed, self.clock.now() / 1000):
             names = {pair.partition("=")[0] for pair in received}
             entered = (pair.strip() for value in headers.popall("Cookie", []) for pair in value.split(";"))
             kept = [pair for pair in entered if pair and pair.partition("=")[0] not in names]
             headers["Cookie"] = "; ".join([*kept, *received])
+        headers.update(extra)
         return headers
 
     def _default_headers(self, referer: str, *, has_origin: bool) -> Iterator[tuple[str, str]]:

@@ -24,7 +24,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The version of a file, as a response describes it. Unknown fields are empty or 0.
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
-    `links`: a hash of the task's links at that time. `server`: that of the link.
+    `links`: a hash of the task's links at that time. `server`: that of the link. `is_unsteady`: a validator has been
+    dropped, because it differs between responses with the same file.
     """
 
     size: int = 0
@@ -36,6 +37,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     encoding: str = ""
     links: str = ""
     server: str = ""
+    is_unsteady: bool = False
 
     @property
     def modified(self) -> int:
@@ -85,7 +87,7 @@ def compare(known: Version, seen: Version) -> Verdict:
     """Compare a response with the version of the bytes that were downloaded before it."""
     if _differ(known.size, seen.size) or _differ(known.head, seen.head):
         return Verdict.CHANGED
-    if _differ(known.etag.removeprefix("W/"), seen.etag.removeprefix("W/")):
+    if _differ(*(one.etag.removeprefix("W/").strip('"') for one in (known, seen))):
         return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED
     if known.strong_etag and seen.strong_etag:
         return Verdict.CHECK_HEAD if known.strong_date and _differ(known.modified, seen.modified) else Verdict.SAME
@@ -98,8 +100,16 @@ def compare(known: Version, seen: Version) -> Verdict:
 def without_differences(known: Version, seen: Version) -> Version:
     """Return `known` without the validator that differs although the file is the same; see `Verdict.CHECK_HEAD`."""
     if _differ(known.etag, seen.etag):
-        return replace(known, etag="")
-    return replace(known, last_modified="") if _differ(known.modified, seen.modified) else known
+        return replace(known, etag="", is_unsteady=True)
+    return replace(known, last_modified="", is_unsteady=True) if _differ(known.modified, seen.modified) else known
+
+
+def with_new_validators(known: Version, seen: Version) -> Version:
+    """Return `known` with the validators that it has lacked so far: a cache may send them only once it has the file."""
+    if known.is_unsteady:
+        return known
+    dated = known if known.last_modified or not seen.last_modified else seen
+    return replace(known, etag=known.etag or seen.etag, last_modified=dated.last_modified, date=dated.date)
 
 
 def is_clock(known: Version, seen: Version, again: Version) -> bool:

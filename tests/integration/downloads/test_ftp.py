@@ -48,6 +48,13 @@ async def wait_for(cluster: Cluster, task_id: str, field: str, least: int) -> di
     return dict((await until(reached, f"{field} is {least}", timeout=30))[0])
 
 
+async def test_failed_transfer_of_unknown_size_is_not_completed(cluster: Cluster) -> None:
+    async with ftp.scripted(OLD) as server:
+        server.replies |= {"SIZE": "502 Unknown", "MDTM": "502 Unknown"}
+        server.replacement = OLD
+        assert await has_content(cluster, await add(cluster, url=server.url), OLD)
+
+
 async def test_server_with_only_ipv6_is_used(cluster: Cluster, tmp_path: Path) -> None:
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()

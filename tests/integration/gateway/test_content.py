@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 from collections.abc import Callable
+from email.utils import formatdate
 from typing import Any, NamedTuple
 
 import pytest
@@ -96,6 +97,39 @@ async def test_replaced_file_is_downloaded_in_one_version(node: Node) -> None:
     await check_all(check, REPLACEMENTS)
 
 
+async def test_validators_that_come_only_with_a_later_response_count(node: Node) -> None:
+    def script(request: Request) -> Response:
+        number = min(len(server.requests), 3)
+        response = file(request, NEW if number == 3 else OLD, {"ETag": f'"{number}"'} if number > 1 else {})
+        response.cut = 1_200_000 if number < 3 else None
+        return response
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/f.bin", NEW, options={"split": "1"})
+
+
+async def test_doubt_is_settled_with_a_server_that_allows_one_connection(node: Node) -> None:
+    async def check(headers: Callable[[int], dict[str, str]]) -> None:
+        async def script(request: Request) -> Response:
+            await asyncio.sleep(1 if len(server.requests) == 2 else 0)  # the date moves on
+            if server.sending:
+                return Response(200, {"Content-Type": HTML}, b"<html><title>You are already downloading a file")
+            response = file(request, OLD, headers(len(server.requests)), if_range=False)
+            response.rate, response.cut = 2_000_000, 1_500_000 if len(server.requests) == 1 else None
+            return response
+
+        async with scripted(script) as server:
+            task = await assert_downloads(node, f"{server.url}/f.bin", OLD, options={"split": "1"})
+        assert not task["failures"]
+
+    cases: dict[str, Callable[[int], dict[str, str]]] = {
+        "current time": lambda _: {"Last-Modified": formatdate(usegmt=True)},
+        "an ETag per machine": lambda number: {"ETag": f'"{number}"', "Last-Modified": DATES[0]},
+        "no date with a range": lambda number: {"Last-Modified": DATES[0]} if number == 1 else {},
+    }
+    await check_all(check, cases)
+
+
 async def test_mirror_that_is_first_asked_after_a_replacement_is_not_mixed_in(node: Node) -> None:
     """Each mirror has its own ETags, so only the first one can tell that the file is another one."""
 
@@ -171,11 +205,13 @@ ARCHIVE = gzip.compress(TEXT)
     [
         ("x.tar.gz", ARCHIVE, None),
         ("x.tar.gz", ARCHIVE, "x.tar.gz.bak"),
+        ("x.tar.gz.001", ARCHIVE[:100], None),
+        ("tarball", ARCHIVE, None),
         ("x.html.gz", gzip.compress(b"<html><title>Manual</title>"), None),
         ("x.tar.gz.sha256", b"80" * 32 + b"  x.tar.gz\n", None),
         ("empty.log", b"", None),
     ],
-    ids=["archive", "renamed", "page", "plain", "empty"],
+    ids=["archive", "renamed", "part", "no extension", "page", "plain", "empty"],
 )
 async def test_file_that_is_only_labeled_as_encoded_stays_as_it_is(
     node: Node, name: str, body: bytes, out: str | None

@@ -25,6 +25,7 @@ from tests.integration.gateway.downloading import (
     wait_for,
 )
 from tests.support.nodes import Node
+from tests.support.processes import until
 from tests.support.servers import ftp
 from tests.support.servers.scripted import Request, Response, chunked, file, redirect, scripted
 
@@ -268,6 +269,22 @@ async def test_page_in_place_of_a_further_part_costs_nothing(node: Node) -> None
     async with scripted(serve) as server:
         task = await assert_downloads(node, f"{server.url}/f.zip", OLD, options={"split": "2"})
     assert len(server.requests) > 1 and not task["failures"]
+
+
+async def test_pause_works_with_a_server_that_allows_one_connection(node: Node) -> None:
+    def serve(request: Request) -> Response:
+        response = Response(403) if server.sending else file(request, OLD)
+        response.rate = 2_000_000
+        return response
+
+    async with scripted(serve) as server:
+        task_id = await add(node, f"{server.url}/f.bin", options={"split": "1"})
+        await wait_for(node, task_id, lambda task: (task["completed_bytes"] or 0) > 1_100_000)
+        await node.post(f"/tasks/{task_id}/pause")
+        await until(lambda: not server.sending, "the server has noticed the pause")
+        await node.post(f"/tasks/{task_id}/resume")
+        is_whole = await content(node, await ended(node, task_id)) == OLD
+    assert is_whole
 
 
 async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:

@@ -120,7 +120,9 @@ class Scripted:
                     reply = (usual | self.replies).get(verb, "500 Unknown")
                     writer.write(f"{reply}\r\n".encode())
                     if reply.startswith("150"):
-                        await self._send(await accepted.get(), offset)
+                        writer.write(
+                            b"451 Read error\r\n" if await self._send(await accepted.get(), offset) else b"226 Done\r\n"
+                        )
                     if not (line := await reader.readline()):
                         return
                     verb, _, argument = line.decode().strip().partition(" ")
@@ -130,7 +132,8 @@ class Scripted:
                 while not accepted.empty():
                     accepted.get_nowait().close()
 
-    async def _send(self, data: asyncio.StreamWriter, offset: int) -> None:
+    async def _send(self, data: asyncio.StreamWriter, offset: int) -> bool:
+        """Return whether the transfer has broken off."""
         self.offsets.append(offset)
         body, replacement, self.replacement = self.body, self.replacement, None
         data.write(body[offset : len(body) // 2 if replacement else None])
@@ -142,6 +145,7 @@ class Scripted:
         finally:
             if data.transport.get_write_buffer_size():
                 data.transport.abort()
+        return replacement is not None
 
 
 @asynccontextmanager

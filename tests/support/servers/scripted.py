@@ -104,7 +104,8 @@ class Server:
     requests: list[Request] = field(default_factory=list)
     most_at_once: int = 0
     """The most bodies that it has sent at the same time."""
-    _sending: int = 0
+    sending: int = 0
+    """The bodies that it is sending now."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
@@ -125,15 +126,15 @@ class Server:
     async def _send(self, response: Response, writer: asyncio.StreamWriter) -> None:
         body = memoryview(response.body)[: response.cut]
         step = int(response.rate * _TICK_S) or _SEND_BUFFER
-        self._sending += 1
-        self.most_at_once = max(self.most_at_once, self._sending)
+        self.sending += 1
+        self.most_at_once = max(self.most_at_once, self.sending)
         try:
             for start in range(0, len(body), step):
                 writer.write(body[start : start + step])
                 await writer.drain()
                 await asyncio.sleep(_TICK_S if response.rate else 0)
         finally:
-            self._sending -= 1
+            self.sending -= 1
 
 
 @asynccontextmanager

@@ -63,6 +63,7 @@ def test_age_of_a_date_is_measured_by_the_servers_clock() -> None:
         (version('"a b:c"'), version('"a b:c"', OLD), SAME),
         (version('W/"1"'), version('W/"2"'), CHANGED),
         (version("1"), version("2"), CHANGED),
+        (version("1"), version('"1"'), SAME),
         (version('W/"1"'), version('"1"'), SAME),
         (version('W/"1"', OLD), version('W/"1"', NEW), CHANGED),
         (version("a" * 500 + "1"), version("a" * 500 + "2"), CHANGED),
