@@ -361,9 +361,8 @@ class Aria2Downloader:
         if (detail := await detail_of(self._supervisor.rpc, gid, job)) is None:
             return None
         if any(file.is_in_doubt for file in running.gateway.files):
-            detail = replace(
-                detail, pieces=""
-            )  # readers wait until the checksum has shown that the pieces belong together
+            # Readers wait until the checksum has shown that the pieces belong together.
+            detail = replace(detail, pieces="")
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 

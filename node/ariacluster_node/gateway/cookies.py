@@ -17,6 +17,9 @@ from ariacluster.protocol.allowed_networks import ip_of
 MAX_COOKIES = 300
 """Each request looks at all of them. Browsers keep fewer than 200 for a site."""
 
+MAX_COOKIE_CHARS = 8192
+"""Twice the limit of browsers."""
+
 
 class _Cookie(NamedTuple):
     """`expires` in seconds since the epoch."""
@@ -36,7 +39,7 @@ class Cookies:
 
     def store(self, url: URL, fields: Iterable[str], now: float) -> None:
         """Keep the cookies in the Set-Cookie `fields` of the response from `url` (sections 5.2 and 5.3)."""
-        for field in fields:
+        for field in (one for one in fields if len(one) <= MAX_COOKIE_CHARS):
             # aiohttp can send only UTF-8.
             (name, value), *others = map(_split_pair, field.encode(errors="replace").decode().split(";"))
             attributes = {key.lower(): text.strip('"') for key, text in others}

@@ -58,6 +58,7 @@ async def run_tunnel(
                 requests = group.create_task(_copy(reader, server_writer))
                 await _copy(server_reader, writer)
                 requests.cancel()
+            server_writer.close()  # some servers send their last reply only after this
             if transfer and not await transfer.is_safe_to_end:
                 _reset_on_close(writer)
     finally:

@@ -51,9 +51,6 @@ NEXT_DATE_AFTER_S = 1.1
 HANG_UP_S = 0.5
 """Time for a server that allows only one connection to notice that the last one is closed."""
 
-_FIRST_BYTES = 64 * 1024
-"""Enough for `HEAD_BYTES` in any encoding, and little enough for a server to be done with at once."""
-
 METALINK_NAME = "linked document.meta4"
 
 _CONDITION_REFUSED = (400, 412)
@@ -281,10 +278,13 @@ class RemoteFile:
         self._check_page(mirror, response, seen, is_named=bool(disposition))
         if known and response.status == 206 and lacks_validators(known, seen):
             # Some servers leave them out because If-Range has matched, others always. This response must stay open, or it
-            # could be newer than the answer. If the server refuses a second one, If-Range is all that is left.
-            with suppress(GatewayError):
-                whole = await self._ask(mirror, response, ByteRange())
-                seen = replace(seen, etag=whole.etag, last_modified=whole.last_modified, date=whole.date)
+            # could be newer than the answer.
+            try:
+                whole = await self._ask(mirror, response)
+                seen = replace(whole, size=seen.size or whole.size)
+            except GatewayError:
+                if not (known.validator and mirror.knows_if_range):  # else If-Range has to be enough
+                    raise
         seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
@@ -438,12 +438,14 @@ class RemoteFile:
         """Close the response first, because many file hosts allow only one connection."""
         response.close()
         await asyncio.sleep(HANG_UP_S)
-        return await self._ask(mirror, response, ByteRange(0, _FIRST_BYTES if response.status == 206 else None))
+        seen = await self._ask(mirror, response)
+        await asyncio.sleep(HANG_UP_S)
+        return seen
 
-    async def _ask(self, mirror: Mirror, response: Response, wanted: ByteRange) -> Version:
+    async def _ask(self, mirror: Mirror, response: Response) -> Version:
         """Return the version that the server of an earlier response has now. Raises `GatewayError`."""
         address = response.url if response.url == mirror.address else ""
-        with closing(await self._session.get(mirror.link, wanted.headers, address=address)) as again:
+        with closing(await self._session.get(mirror.link, {}, address=address)) as again:
             seen = await self._read_version(again)
             self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)
             return seen

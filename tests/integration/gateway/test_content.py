@@ -60,6 +60,8 @@ REPLACEMENTS = {
     "only larger": Replacement(lambda _: {}, NEW + b"more"),
     "only shorter than the part": Replacement(lambda _: {}, NEW[:1_500_000]),
     "no validators with a range": Replacement(if_range=False, has_bare_ranges=True),
+    "only a weak ETag, not with a range": Replacement(lambda n: {"ETag": f'W/"{n}"'}, has_bare_ranges=True),
+    "no validators any more": Replacement(lambda n: {} if n else {"ETag": '"0"'}, NEW[::-1], if_range=False),
     "behind a redirect": Replacement(is_redirected=True),
 }
 

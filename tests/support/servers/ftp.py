@@ -120,9 +120,8 @@ class Scripted:
                     reply = (usual | self.replies).get(verb, "500 Unknown")
                     writer.write(f"{reply}\r\n".encode())
                     if reply.startswith("150"):
-                        writer.write(
-                            b"451 Read error\r\n" if await self._send(await accepted.get(), offset) else b"226 Done\r\n"
-                        )
+                        has_failed = await self._send(await accepted.get(), offset)
+                        writer.write(b"451 Read error\r\n" if has_failed else b"226 Done\r\n")
                     if not (line := await reader.readline()):
                         return
                     verb, _, argument = line.decode().strip().partition(" ")
