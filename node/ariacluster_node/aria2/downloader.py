@@ -304,7 +304,7 @@ class Aria2Downloader:
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
         for download in downloads:
-            if download.speed and (running := self._running.get(download.gid)):
+            if download.status != "waiting" and (running := self._running.get(download.gid)):
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
@@ -362,7 +362,7 @@ class Aria2Downloader:
             return None
         if any(file.is_in_doubt for file in running.gateway.files):
             # Readers wait until the checksum has shown that the pieces belong together.
-            detail = replace(detail, pieces="")
+            detail = replace(detail, pieces="0" * len(detail.pieces))
         servers = tuple((link, speed) for uri, speed in detail.servers if (link := reveal(uri)))
         return replace(detail, servers=servers, trackers=tuple(filter(None, map(reveal, detail.trackers))))
 
