@@ -12,7 +12,7 @@ from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import Priority, Result, Task, TaskSpec, TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.scheduler.decisions import LONG_HOLD_MS, MAX_COMMANDS, OVERTAKING_TASKS, candidates, decide
-from ariacluster_node.scheduler.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS, explain, origin_wait_reason
+from ariacluster_node.scheduler.placement import MAX_PREFETCH_TASKS, PREFETCH_TASKS, explain
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -312,7 +312,7 @@ def test_every_waiting_task_has_a_reason(situation: Situation) -> None:
     crew = candidates(situation.state, situation.views.values())
     for task in situation.state.tasks.values():
         if task.state is TaskState.PENDING:
-            why = explain(task, crew, situation.now, held=origin_wait_reason(situation.state, task, situation.now))
+            why = explain(situation.state, task, crew, situation.now)
             assert to_text(why).endswith(".")
             assert to_text(why) != "Waiting for the scheduler."
 

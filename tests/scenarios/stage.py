@@ -17,7 +17,7 @@ from ariacluster.messages import to_text
 from ariacluster.units import format_wait
 from ariacluster_node.events.history_query import event_message
 from ariacluster_node.scheduler.decisions import candidates, decide
-from ariacluster_node.scheduler.placement import explain, origin_wait_reason
+from ariacluster_node.scheduler.placement import explain
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Cancel,
@@ -263,8 +263,7 @@ class Stage:
 
     def _why(self, words: Words, named: Named) -> list[str]:
         row = self.state.tasks[words[0]]
-        held = origin_wait_reason(self.state, row, self._now)
-        return [to_text(explain(row, candidates(self.state, self._views()), self._now, held=held))]
+        return [to_text(explain(self.state, row, candidates(self.state, self._views()), self._now))]
 
     def _failures(self, words: Words, named: Named) -> list[str]:
         row = self.state.tasks[words[0]]

@@ -26,6 +26,7 @@ from ariacluster_node.scheduler.placement import (
     choose,
     estimated_size,
     penalties,
+    stays_on,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Move, Release, UseSpare
@@ -49,10 +50,6 @@ LINK_ESTIMATE_S = 30.0
 """If a task would finish within this time where it waits, its expected end decides about a move, not its start: a free
 slot does not help if the link is saturated. Link utilization is only an estimate, so longer tasks always use a free
 slot."""
-
-FAILURES_TO_MOVE = 3
-"""Consecutive failures to reach the server before a task leaves the node that has its partial data: a server that
-restarts is back sooner."""
 
 MAX_LOOKAHEAD = 16
 """Pending tasks to look at when no node has room for them."""
@@ -319,13 +316,11 @@ class _Decision:
         """Return the best node that can reach the task's servers; if none is known to, one that may test it."""
         if not self._state.outages:
             return choose(task, nodes, self._strategy)
-        access = {c: self._access(c, origins) for c in self._nodes}
+        if (home := self._nodes.get(task.data_node or "")) and stays_on(self._state, task, home, self._now):
+            nodes = [c for c in nodes if c.id == home.id]
+        access = {c.id: self._access(c.id, origins) for c in nodes}
         free = [c for c in nodes if access[c.id] is Access.FREE]
         probes = [c for c in nodes if access[c.id] is Access.PROBE]
-        if task.data_node in access and access[task.data_node] is not Access.FREE:
-            outage = self._state.outage_of(task.data_node, origins)
-            if outage is not None and outage.consecutive_failures < FAILURES_TO_MOVE:
-                free, probes = [], [c for c in probes if c.id == task.data_node]
         choice = choose(task, free, self._strategy)
         if choice is None and (choice := choose(task, probes, self._strategy)):
             self._probed.update((choice.node, origin) for origin in origins)

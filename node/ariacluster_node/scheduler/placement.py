@@ -4,7 +4,7 @@ The same state and reports always give the same answer.
 """
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ariacluster.domain.settings import ClusterSettings, Strategy
@@ -43,6 +43,10 @@ speed becomes known."""
 
 MIN_SPEED_SHARE = 0.1
 """Lowest relative speed: a slow origin must not keep a node from getting tasks."""
+
+FAILURES_TO_MOVE = 3
+"""Consecutive failures to reach the server before a task leaves the node that has its partial data: a server that
+restarts is back sooner."""
 
 
 class Candidate(NamedTuple):
@@ -274,8 +278,18 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
     return message("placement.chosen", node=member.name, reasons=parts)
 
 
-def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str = "") -> str:
-    """Return why a pending task has no node yet. `held`: why its origins cannot be used now, or empty."""
+def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
+    """Return whether the task waits for this node, which has its partial data and has only begun to miss its servers."""
+    if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
+        return False
+    origins = origins_of(task.spec)
+    outage = state.outage_of(node.id, origins)
+    is_new = outage is not None and outage.consecutive_failures < FAILURES_TO_MOVE
+    return is_new and state.access_of(node.id, origins, now) is not Access.FREE
+
+
+def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
+    """Return why a pending task has no node yet."""
     if task.not_before > now:
         return _delay_reason(task, now)
     requirements = requirements_of(task)
@@ -296,9 +310,11 @@ def explain(task: Task, candidates: Sequence[Candidate], now: int, *, held: str 
             message("waiting.available", node=c.view.member.name, size=format_size(max(0, c.free))) for c in usable
         ]
         return message("waiting.disk", size=format_size(task.size), nodes=available)
-    if held:
+    suitable = [c for c in with_space if stays_on(state, task, c, now)] or with_space
+    with_room = [c for c in suitable if c.accepts(task)]
+    if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):
         return held
-    if not any(c.accepts(task) for c in with_space):
+    if not with_room:
         return "waiting.busy"
     if offline := [c.view.member.name for c in candidates if c.id == task.data_node and not c.view.online]:
         return message("waiting.data", node=offline[0])
@@ -314,9 +330,9 @@ def _delay_reason(task: Task, now: int) -> str:
     )
 
 
-def origin_wait_reason(state: ClusterState, task: Task, now: int) -> str:
-    """Return why the task's origins cannot be used now, as a sentence, or empty if they can."""
-    if unreachable := _unreachable_reason(state, task, now):
+def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
+    """Return why none of these nodes (one id or more) may use the task's origins now, as a sentence, or empty if one may."""
+    if unreachable := _unreachable_reason(state, task, nodes, now):
         return unreachable
     for origin in origins_of(task.spec):
         if (hold := state.holds.get(origin)) and hold.until > now:
@@ -327,23 +343,17 @@ def origin_wait_reason(state: ClusterState, task: Task, now: int) -> str:
     return ""
 
 
-def _unreachable_reason(state: ClusterState, task: Task, now: int) -> str:
-    """Return a sentence if no node can reach the task's servers, with the time of the next attempt."""
+def _unreachable_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
+    """Return a sentence if none of the nodes can reach the task's servers, with the time of the next attempt."""
     if not state.outages:
         return ""
-    origins, spec = origins_of(task.spec), task.spec
-    matching = [
-        m
-        for m in state.members.values()
-        if not (m.witness or m.lost_since or m.vote_released) and m.may_run(spec.node, spec.tags.items())
-    ]
-    if not matching or any(state.access_of(m.id, origins, now) is not Access.NONE for m in matching):
+    origins = origins_of(task.spec)
+    if any(state.access_of(node, origins, now) is not Access.NONE for node in nodes):
         return ""
     next_try = min((one.until for o in origins for one in state.outages[o].values() if one.until > now), default=now)
     # The nodes may have different causes. That of a node that can run the task comes first.
-    nodes = {m.id for m in matching}
     *_, cause = max((node in nodes, one.until, one.cause) for o in origins for node, one in state.outages[o].items())
-    if any(state.probes(m.id, origins) for m in matching) or next_try <= now:
+    if any(state.probes(node, origins) for node in nodes) or next_try <= now:
         return with_cause(cause, message("waiting.probe", servers=origins), "")
     time = format_wait((next_try - now) / 1000)
     return with_cause(cause, message("waiting.unreachable", servers=origins, time=time), time)

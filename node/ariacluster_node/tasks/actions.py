@@ -201,7 +201,7 @@ class TaskActions:
             if task.attempt == 0 and task.spec.not_before > now:
                 start = to_datetime(task.spec.not_before)
                 raise Conflict("refused.scheduled", time=f"{start:%Y-%m-%d %H:%M:%S}")
-            if wait_reason := placement.origin_wait_reason(self._replica.state, task, now):
+            if wait_reason := placement.origin_wait_reason(self._replica.state, task, [target.id], now):
                 raise Conflict(wait_reason)
 
     def _connections(self, task: Task) -> int:
@@ -236,9 +236,7 @@ class TaskActions:
     def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
         """Say why a task waits or stalls; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
-            now = self._clock.now()
-            held = placement.origin_wait_reason(self._replica.state, task, now)
-            return placement.explain(task, candidates, now, held=held)
+            return placement.explain(self._replica.state, task, candidates, self._clock.now())
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in candidates if c.id == node), "")):

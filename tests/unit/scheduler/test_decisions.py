@@ -10,8 +10,8 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings, Strategy
 from ariacluster.domain.task import FailureKind, Priority, TaskSpec, TaskState
 from ariacluster.messages import message, to_text
-from ariacluster_node.scheduler.decisions import MAX_COMMANDS, decide
-from ariacluster_node.scheduler.placement import origin_wait_reason
+from ariacluster_node.scheduler.decisions import MAX_COMMANDS, candidates, decide
+from ariacluster_node.scheduler.placement import explain, origin_wait_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -260,10 +260,35 @@ def test_connections_are_granted_up_to_the_limit() -> None:
     text = settle(made, [view(ANN), view(BOB)])
     granted = [(one.task, one.connections) for one in text if isinstance(one, Assign)]
     assert granted == [("t0", 4), ("t1", 2), ("t3", 0)]
-    assert to_text(origin_wait_reason(made, made.tasks["t2"], 1)).startswith(
+    assert to_text(origin_wait_reason(made, made.tasks["t2"], ["a"], 1)).startswith(
         "one:80 has reached its limit of 6 connections"
     )
-    assert origin_wait_reason(made, made.tasks["t3"], 1) == ""
+    assert origin_wait_reason(made, made.tasks["t3"], ["a"], 1) == ""
+
+
+def after_failed_connection() -> ClusterState:
+    """Return a state in which ann has partial data of t0 and can't reach its server. t1 has that server, too."""
+    made = state_with(PLAIN, PLAIN)
+    commit(made, Assign("t0", 1, "a", ""), Start("t0", 1))
+    commit(made, Fail("t0", 1, FailureKind.UNREACHABLE, 19, "No address.", 0.5, fetched=GB))
+    assert made.tasks["t0"].data_node == "a"
+    return made
+
+
+@pytest.mark.parametrize("other", [view(drained(BOB, 0)), view(BOB, online=False), view(BOB, problem="No folder.")])
+def test_task_names_the_outage_of_the_only_node_that_could_take_it(other: NodeView) -> None:
+    made, crew = after_failed_connection(), [view(ANN), other]
+    assert settle(made, crew) == []
+    assert "cannot be reached" in to_text(explain(made, made.tasks["t1"], candidates(made, crew), 1))
+
+
+@pytest.mark.parametrize(("first", "chosen"), [(ANN, "a"), (drained(ANN, 0), "b")])
+def test_task_stays_with_its_data_after_a_failed_connection_unless_that_node_is_drained(
+    first: Member, chosen: str
+) -> None:
+    made = after_failed_connection()
+    settle(made, [view(first), view(BOB)], at=60_000)
+    assert made.tasks["t0"].assigned_to == chosen
 
 
 def test_granted_connections_move_with_the_task() -> None:
@@ -290,7 +315,7 @@ def test_origin_on_hold_gets_no_tasks_and_its_idle_ones_are_released() -> None:
         "t2": TaskState.QUEUED,
         "t3": TaskState.PENDING,
     }
-    assert to_text(origin_wait_reason(made, made.tasks["t3"], 2)) == (
+    assert to_text(origin_wait_reason(made, made.tasks["t3"], ["a"], 2)) == (
         "one:80 asked for fewer requests. All nodes wait for another 60 s."
     )
     assert settle(made, [view(ANN)], at=60_000) == []

@@ -18,6 +18,8 @@ from ariacluster_node.scheduler.placement import (
     explain,
     penalties,
 )
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.origin_servers import Hold, origins_of
 from ariacluster_node.system.status_report import NodeView, StatusReport
 
 NOW = 1_000_000
@@ -340,17 +342,19 @@ def test_choice_has_a_reason(wanted: Task, there: Candidate, reason: str) -> Non
     ],
 )
 def test_explain(wanted: Task, crew: list[Candidate], sentence: str) -> None:
-    assert to_text(explain(wanted, crew, NOW)) == sentence
+    assert to_text(explain(ClusterState(), wanted, crew, NOW)) == sentence
 
 
 def test_task_reason_comes_before_origin_reason() -> None:
-    assert explain(task(), [node("a")], NOW, held="It is held.") == "It is held."
-    assert explain(task(), [node("a", 9)], NOW, held="It is held.") == "It is held."
-    assert explain(task(tags=GPU), [node("a")], NOW, held="It is held.").startswith("waiting.tags ")
-    assert explain(task(), [node("a", 9)], NOW) == "waiting.busy"
+    held = ClusterState()
+    held.holds.update(dict.fromkeys(origins_of(task().spec), Hold(NOW + 1000, 1)))
+    assert explain(held, task(), [node("a")], NOW).startswith("waiting.throttled ")
+    assert explain(held, task(), [node("a", 9)], NOW).startswith("waiting.throttled ")
+    assert explain(held, task(tags=GPU), [node("a")], NOW).startswith("waiting.tags ")
+    assert explain(ClusterState(), task(), [node("a", 9)], NOW) == "waiting.busy"
 
 
 @pytest.mark.parametrize("crew", [[], [node("a")], [node("a", 4)], [node("a", online=False)], [node("a", 1, tags=GPU)]])
 @pytest.mark.parametrize("wanted", [task(), task(tags=GPU), task(pin="a"), task(pin="z"), task(prefer=GPU)])
 def test_task_waits_for_the_scheduler_only_if_a_node_fits(wanted: Task, crew: list[Candidate]) -> None:
-    assert (explain(wanted, crew, NOW) == "waiting.scheduler") == (choose(wanted, crew) is not None)
+    assert (explain(ClusterState(), wanted, crew, NOW) == "waiting.scheduler") == (choose(wanted, crew) is not None)
