@@ -84,7 +84,7 @@ class GatewayDownload:
         """By the port that an FTP server has named for the data connection."""
         self.ftp_errors: dict[Address, GatewayError] = {}
         self._last_error: GatewayError | None = None
-        """Of any address: a web seed or tracker has no `Mirror`, and a mirror forgets its error when a request succeeds."""
+        """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}

@@ -109,7 +109,10 @@ class _ControlConnection:
             self._report(is_safe=False)
 
     async def _await_transfer(self, writer: asyncio.StreamWriter) -> None:
-        """Without the file's size, only the last reply tells whether the data is complete. aria2 doesn't wait for it."""
+        """Report when the data connection may end, and pass on the remaining replies.
+
+        Without the file's size, only the last reply tells whether the data is complete. aria2 doesn't wait for it.
+        """
         if not self._size:
             reply = await self._receive(timeout=False)
             if error := error_of(reply, b"RETR", self._name, self._host):
@@ -177,6 +180,6 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _reset_on_close(writer: asyncio.StreamWriter) -> None:
-    """A normal end would complete a file of unknown size."""
+    """Make the connection end with a reset, because a normal end would complete a file of unknown size."""
     with contextlib.suppress(OSError):
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

@@ -107,6 +107,8 @@ class Mirror:
     """The error of its last request."""
     not_before: float = 0.0
     """Loop time until which the server has asked not to be contacted."""
+    has_hung_up: bool = False
+    """Its last response is closed unread, so the next request waits for `HANG_UP_S`."""
 
     @cached_property
     def key(self) -> str:
@@ -147,8 +149,6 @@ class RemoteFile:
         self._versions: Versions = {}
         """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
         self._is_named = self._has_sent = False
-        self._is_probing = False
-        """To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once."""
         # If a Metalink lists another size than before, aria2 gives up without a request.
         sizes = {one.size for one in record.versions.get(spec.key, {}).values()}
         if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
@@ -168,9 +168,6 @@ class RemoteFile:
         now = asyncio.get_running_loop().time
         if error := self.change or (mirror.error if now() < mirror.not_before else None):
             raise error.with_traceback(None)
-        if self._is_probing and wanted.start:
-            self._is_probing = False
-            await asyncio.sleep(HANG_UP_S)
         try:
             response = await self._open_any_address(mirror, wanted)
         except GatewayError as error:
@@ -178,7 +175,8 @@ class RemoteFile:
             if not for_reader:
                 self._note_change(mirror, error)
             raise
-        self._is_probing = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
+        # To resume, aria2 asks for the whole file, hangs up once it has the size, and asks for the rest at once.
+        mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
         if not for_reader:
             size = max(self._spec.listed_size, *(one.size for one in self._versions.values()))
@@ -235,7 +233,7 @@ class RemoteFile:
         validator = known.strong_etag or known.strong_date if known and mirror.knows_if_range else ""
         headers = wanted.headers | ({"If-Range": validator} if validator and wanted.headers else {})
         try:
-            response = await self._session.get(mirror.link, headers, address=address, plain_hops=plain_hops)
+            response = await self._get(mirror, headers, address, plain_hops)
         except GatewayError as error:
             if "If-Range" not in headers or error.status not in _CONDITION_REFUSED:
                 raise
@@ -248,7 +246,7 @@ class RemoteFile:
             if isinstance(error, GatewayError):
                 error.is_redirected = response.url != mirror.link and self._has_sent
             raise
-        if response.is_closed:  # `_ask_again` has settled a doubt, which the next response won't raise
+        if response.is_closed:  # `_close_and_ask` has settled a doubt, which the next response won't raise
             return await self._open_address(mirror, wanted, address, plain_hops)
         if response.extent.start == wanted.start:
             return response
@@ -259,6 +257,12 @@ class RemoteFile:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
             mirror.knows_if_range = False
         return await self._open_address(mirror, wanted, response.url, 0)
+
+    async def _get(self, mirror: Mirror, headers: dict[str, str], address: str, plain_hops: int = 0) -> Response:
+        if mirror.has_hung_up:
+            mirror.has_hung_up = False
+            await asyncio.sleep(HANG_UP_S)
+        return await self._session.get(mirror.link, headers, address=address, plain_hops=plain_hops)
 
     # -- the response ------------------------------------------------------------------------------------------------
 
@@ -285,7 +289,7 @@ class RemoteFile:
             except GatewayError:
                 if not (known.validator and mirror.knows_if_range):  # else If-Range has to be enough
                     raise
-        seen = await self._verify(mirror, seen, partial(self._ask_again, mirror, response))
+        seen = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
         # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
@@ -333,7 +337,10 @@ class RemoteFile:
         return version_of(response.headers, response.extent.size, response.head_hash, self._session.clock.now())
 
     def _is_wanted_as_sent(self, response: Response) -> bool:
-        """Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form."""
+        """Return whether an encoded response is saved without decoding it.
+
+        Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
+        """
         links = [response.url, *(one.link for one in self.mirrors)]
         names = [self.name, self.final_name, *map(name_of_url, links)]
         if any(map(is_compressed, names)) or media_type_of(response.headers).endswith("gzip"):
@@ -434,18 +441,18 @@ class RemoteFile:
         if compare(replace(seen, head=head), await ask_again()) is Verdict.CHANGED:
             raise self._changed(mirror)
 
-    async def _ask_again(self, mirror: Mirror, response: Response) -> Version:
-        """Close the response first, because many file hosts allow only one connection."""
+    async def _close_and_ask(self, mirror: Mirror, response: Response) -> Version:
+        """Like `_ask`, but close the response first, because many file hosts allow only one connection."""
         response.close()
-        await asyncio.sleep(HANG_UP_S)
+        mirror.has_hung_up = True
         seen = await self._ask(mirror, response)
-        await asyncio.sleep(HANG_UP_S)
+        mirror.has_hung_up = True
         return seen
 
     async def _ask(self, mirror: Mirror, response: Response) -> Version:
         """Return the version that the server of an earlier response has now. Raises `GatewayError`."""
         address = response.url if response.url == mirror.address else ""
-        with closing(await self._session.get(mirror.link, {}, address=address)) as again:
+        with closing(await self._get(mirror, {}, address)) as again:
             seen = await self._read_version(again)
             self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)
             return seen

@@ -75,6 +75,9 @@ _COMPRESSED = (b"\x1f\x8b", b"\x78\x01", b"\x78\x5e", b"\x78\x9c", b"\x78\xda")
 Reopen = Callable[[int, int | None], Awaitable["Response"]]
 """Requests the same version of a file from a byte on, to before another one. Raises `GatewayError`."""
 
+_RELATIVE_PATH = re.compile(r"(?![A-Za-z][A-Za-z0-9+.-]*+:)[^/?#]")
+"""Without a scheme. As in browsers, a colon is part of the path if the text before it can't be one."""
+
 _UNSAFE = re.compile(r"[^!-~]+|[\"<>]|%(?![0-9A-Fa-f]{2})")
 
 
@@ -402,13 +405,10 @@ def name_of_server(url: str) -> str:
 
 
 def _resolve(base: str, reference: str) -> str:
-    start, target = _parse(base), _parse(reference)
-    if not (
-        target.scheme or target.raw_authority or target.raw_path[:1] in "/"
-    ):  # yarl would decode the folders of `base`
-        path = f"{start.raw_path.rpartition('/')[0]}/{target.raw_path}"
-        target = URL.build(path=path, query_string=target.raw_query_string, encoded=True)
-    target = start.join(target)
+    start = _parse(base)
+    if _RELATIVE_PATH.match(reference):  # yarl would decode the folders of `base`
+        reference = f"//{start.raw_authority}{start.raw_path.rpartition('/')[0]}/{reference}"
+    target = start.join(_parse(reference))
     return str(target.join(target.relative()))  # yarl removes dot segments only from a relative reference
 
 

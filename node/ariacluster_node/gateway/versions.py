@@ -45,6 +45,11 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return parse_date(self.last_modified)
 
     @property
+    def opaque_etag(self) -> str:
+        """The ETag for a weak comparison (8.8.3.2). Some servers leave out the quotes."""
+        return self.etag.removeprefix("W/").strip('"')
+
+    @property
     def strong_etag(self) -> str:
         return self.etag if _STRONG.fullmatch(self.etag) else ""
 
@@ -87,7 +92,7 @@ def compare(known: Version, seen: Version) -> Verdict:
     """Compare a response with the version of the bytes that were downloaded before it."""
     if _differ(known.size, seen.size) or _differ(known.head, seen.head):
         return Verdict.CHANGED
-    if _differ(*(one.etag.removeprefix("W/").strip('"') for one in (known, seen))):
+    if _differ(known.opaque_etag, seen.opaque_etag):
         return Verdict.CHECK_HEAD if known.strong_date and known.modified == seen.modified else Verdict.CHANGED
     if known.strong_etag and seen.strong_etag:
         return Verdict.CHECK_HEAD if known.strong_date and _differ(known.modified, seen.modified) else Verdict.SAME
@@ -99,7 +104,7 @@ def compare(known: Version, seen: Version) -> Verdict:
 
 def without_differences(known: Version, seen: Version) -> Version:
     """Return `known` without the validator that differs although the file is the same; see `Verdict.CHECK_HEAD`."""
-    if _differ(known.etag, seen.etag):
+    if _differ(known.opaque_etag, seen.opaque_etag):
         return replace(known, etag="", is_unsteady=True)
     return replace(known, last_modified="", is_unsteady=True) if _differ(known.modified, seen.modified) else known
 
@@ -125,7 +130,8 @@ def lacks_validators(known: Version, seen: Version) -> bool:
 
 
 def share_validator(one: Version, other: Version) -> bool:
-    return bool(one.etag and one.etag == other.etag) or bool(one.modified and one.modified == other.modified)
+    """Return whether both have the same ETag or the same date."""
+    return any(a and a == b for a, b in ((one.opaque_etag, other.opaque_etag), (one.modified, other.modified)))
 
 
 def _differ(one: object, other: object) -> bool:

@@ -158,10 +158,21 @@ def mirror_to_try(task: Task) -> str | None:
     """Return the link to use alone after a wrong checksum: one of the mirrors may have another file, or mix up the parts that
     several connections request. None if the task can use all of them."""
     wrong = sum(failure.code == WRONG_CHECKSUM for failure in task.failures)
-    return task.spec.urls[(wrong - 1) % len(task.spec.urls)] if wrong and task.spec.urls else None
+    urls = () if task.spec.document else task.spec.urls
+    return urls[(wrong - 1) % len(urls)] if wrong and urls else None
 
 
-def had_range_mismatch(task: Task) -> bool:
+def connection_options(task: Task) -> dict[str, str]:
+    """Return the options of aria2 that lower the task's connections because of its earlier failures."""
+    if mirror_to_try(task):
+        return {"split": "1", "max-connection-per-server": "1"}
+    if task.document and task.failures and task.failures[-1].code == CANNOT_RESUME:
+        # aria2 knows the sizes from the document, and so asks for ranges without testing whether the server has them.
+        return {"split": "1"}
+    return {"max-connection-per-server": "1"} if _had_range_mismatch(task) else {}
+
+
+def _had_range_mismatch(task: Task) -> bool:
     """Return whether the task may use only one connection per server, because several got different content."""
     return any(failure.code == RANGE_MISMATCH for failure in task.failures)
 
@@ -177,7 +188,7 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     if failure.kind is not FailureKind.ORIGIN:
         return True
     if failure.code == RANGE_MISMATCH:
-        return had_range_mismatch(task)
+        return _had_range_mismatch(task)
     earlier = [f.code for f in task.failures if f.kind not in SERVER_PROBLEMS]  # else the two could alternate forever
     once = failure.code == CANNOT_RESUME and earlier[-1:] != [CANNOT_RESUME]
     return not (once or _advanced(task, failure))

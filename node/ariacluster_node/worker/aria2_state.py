@@ -143,15 +143,8 @@ class Aria2State:
     async def _job(self, prepared: PreparedTask) -> Job:
         task, folder, out = prepared
         spec = self._credentials.decrypt(task.spec)
-        if task.spec.document is None and (mirror := retry.mirror_to_try(task)):
-            alone = {"split": "1", "max-connection-per-server": "1"}
-            index = task.spec.urls.index(mirror)
-            spec = msgspec.structs.replace(spec, urls=(spec.urls[index],), options={**spec.options, **alone})
-        elif task.document and task.failures and task.failures[-1].code == retry.CANNOT_RESUME:
-            # aria2 knows the sizes from the document, and so asks for ranges without testing whether the server has them.
-            spec = msgspec.structs.replace(spec, options={**spec.options, "split": "1"})
-        elif retry.had_range_mismatch(task):
-            spec = msgspec.structs.replace(spec, options={**spec.options, "max-connection-per-server": "1"})
+        if mirror := retry.mirror_to_try(task):
+            spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
         linked_document = None
         if task.linked_document and spec.checksum is None:  # a checksum refers to the file behind the link itself
@@ -164,7 +157,7 @@ class Aria2State:
             linked_document=linked_document,
             folder=folder,
             out=out or spec.out,
-            options=spec.options,
+            options={**spec.options, **retry.connection_options(task)},
             in_order=copy_placement.copies_while_downloading(spec),
             source=task.source,
             headers=spec.headers,

@@ -22,6 +22,8 @@ LOGIN = {"http-user": "me", "http-passwd": "secret"}
     [
         ("?step=2", "/a/b/f.bin?step=2"),
         ("g.bin", "/a/b/g.bin"),
+        ("2026-01-31T12:00/g.bin", "/a/b/2026-01-31T12:00/g.bin"),
+        ("g_12:00.bin?at=a:b", "/a/b/g_12:00.bin?at=a:b"),
         ("../g.bin?to=/x/../y", "/a/g.bin?to=/x/../y"),
         ("../../../g.bin", "/g.bin"),
         ("./g.bin#part", "/a/b/g.bin"),
