@@ -14,6 +14,7 @@ import psutil
 import pytest
 
 from tests.support import nodes, processes
+from tests.support.folders import files_in
 from tests.support.nodes import Node
 from tests.support.servers import nginx
 
@@ -288,7 +289,7 @@ async def test_node_exits_with_the_reason_if_its_log_is_not_writable(node: Node)
     await node.start("--no-mdns")
     await node.ready()
     _, first = await node.post("/tasks", {"url": "http://127.0.0.1:9/first"})
-    written = max(path.stat().st_size for path in (node.data / "raft").rglob("*"))
+    written = max(map(len, (await asyncio.to_thread(files_in, node.data / "raft")).values()))
     psutil.Process(node.process.pid).rlimit(psutil.RLIMIT_FSIZE, (written + 10_000, written + 10_000))
 
     async def ended() -> bool:

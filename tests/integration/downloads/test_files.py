@@ -16,6 +16,7 @@ from yarl import URL
 
 from tests.support import nodes, processes
 from tests.support.cli import ariacluster
+from tests.support.folders import content_of
 from tests.support.servers import nginx, origin
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
@@ -117,10 +118,8 @@ async def test_copy_and_move_files_to_other_nodes(tmp_path: Path) -> None:
         folders = [(await node.get("/nodes/" + node.name))[1]["download_folder"] for node in cluster.nodes]
 
         def albums() -> list[bool]:
-            paths = [[Path(folder, "music", "album", name) for name in ("1", "2")] for folder in folders]
-            return [
-                [p.is_file() and p.read_bytes() for p in pair] == [CONTENT + b"1", CONTENT + b"2"] for pair in paths
-            ]
+            found = [[content_of(Path(folder, "music", "album", name)) for name in ("1", "2")] for folder in folders]
+            return [pair == [CONTENT + b"1", CONTENT + b"2"] for pair in found]
 
         status, copy = await third.post(f"/tasks/{task['id']}/copy", {"node": second.name})
         assert status == 201, copy

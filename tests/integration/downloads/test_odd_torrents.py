@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import nodes
+from tests.support.folders import files_in
 from tests.support.servers.origin import serving
 from tests.support.servers.torrent import Bencodable, Torrent, bencode, seeder, tracker
 
@@ -45,10 +46,6 @@ def write_files(folder: Path, paths: list[str]) -> None:
         (folder / path).write_bytes(bytes([index]))
 
 
-def read_files(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-
-
 async def test_paths_are_cleaned_and_stay_apart_for_every_source(tmp_path: Path) -> None:
     await asyncio.to_thread(write_files, tmp_path / "seed" / NAME, [plain for _, plain, _ in FILES])
     async with nodes.cluster(tmp_path / "nodes", 1) as cluster, tracker() as tracked_by, serving() as origin:
@@ -59,7 +56,7 @@ async def test_paths_are_cleaned_and_stay_apart_for_every_source(tmp_path: Path)
             assert status == 201, task
             [task] = await cluster.finished([task["id"]])
             assert task["status"] == "completed", task["failures"]
-            return await asyncio.to_thread(read_files, node.downloads / dir)
+            return await asyncio.to_thread(files_in, node.downloads / dir)
 
         odd = torrent_of(NAME, [path for path, _, _ in FILES], tracked_by.announce)
         cleaned = {f"{NAME}/{path}": bytes([index]) for index, (_, _, path) in enumerate(FILES)}

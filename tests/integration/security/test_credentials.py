@@ -9,6 +9,7 @@ import psutil
 import pytest
 
 from tests.support import nodes
+from tests.support.folders import files_in
 from tests.support.nodes import Cluster
 from tests.support.processes import until
 from tests.support.servers import origin
@@ -69,7 +70,7 @@ async def test_secrets_are_not_in_logs_files_or_command_lines(form: str, tmp_pat
         assert COOKIE in site.seen["/bytes/3000000/slow"][-1]["Cookie"]
         assert await node.stop() == 0
         text = await node.process.text()
-        kept = await asyncio.to_thread(_all_of, node.data)
+        kept = b"".join((await asyncio.to_thread(files_in, node.data)).values())
     assert len(kept) > 1000 and b"sid=" not in kept
     for secret in SECRETS:
         assert secret.encode() not in kept, "they are encrypted on disk"
@@ -83,11 +84,6 @@ async def test_secrets_are_not_in_logs_files_or_command_lines(form: str, tmp_pat
 
 async def _each_failed_once(cluster: Cluster, ids: list[str]) -> bool:
     return all(task["failures"] for task in await cluster.tasks(ids))
-
-
-def _all_of(folder: Path) -> bytes:
-    """Return the content of all files in the folder."""
-    return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
 
 
 def _end(process: psutil.Process) -> None:

@@ -12,6 +12,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support import nodes
+from tests.support.folders import files_in
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 from tests.support.servers import ftp, origin
@@ -65,7 +66,7 @@ async def rpc(node: Node, method: str, *params: Any) -> Any:
 
 
 def files_with(text: str, folder: Path) -> list[str]:
-    return [path.name for path in folder.rglob("*") if path.is_file() and text.encode() in path.read_bytes()]
+    return [name for name, content in files_in(folder).items() if text.encode() in content]
 
 
 async def assert_kept_secret(node: Node, task: str) -> None:

@@ -37,12 +37,12 @@ async def test_stopping_leader_transfers_leadership_and_keeps_partial_downloads(
         text = await leader.process.text()
         assert "event=stopping" in text and "event=stopped" in text
 
-        site.throttle(f"/bytes/{SIZE}/half", None)
+        # The server stays slow, or it would fill the buffers while aria2 asks for the size.
         await leader.start("--no-mdns", *timeout)
         await leader.ready()
         [done] = await cluster.finished([task["id"]])
         assert (done["status"], done["attempt"]) == ("completed", 1), done["failures"]
-        assert site.served[f"/bytes/{SIZE}/half"] < SIZE * 1.5, "the download resumed"
+        assert site.served[f"/bytes/{SIZE}/half"] < SIZE * 1.25, "the download resumed"
 
 
 @pytest.mark.parametrize("number", [SIGTERM, SIGINT])
