@@ -203,15 +203,15 @@ def _fit_magnet(url: str) -> str:
     return "&".join(reversed(kept))
 
 
-def check_link(url: str) -> None:
-    """Raise `InvalidInput` unless a task could have this link."""
-    _url(url, "url")
+def check_link(url: str, *, max_chars: int = MAX_URL_CHARS) -> None:
+    """Raise `InvalidInput` unless a task could have this link with up to `max_chars` characters."""
+    _url(url, "url", max_chars)
 
 
-def _url(url: str, field: str) -> str:
+def _url(url: str, field: str, max_chars: int = MAX_URL_CHARS) -> str:
     """Return the scheme. Raise `InvalidInput` if aria2 cannot download the URL."""
-    if len(url) > MAX_URL_CHARS:
-        raise InvalidInput("input.long_url", n=len(url), most=MAX_URL_CHARS, field=field)
+    if len(url) > max_chars:
+        raise InvalidInput("input.long_url", n=len(url), most=max_chars, field=field)
     if plain := _PLAIN.fullmatch(url):
         return plain[1]
     if " " in url or _CONTROL.search(url):

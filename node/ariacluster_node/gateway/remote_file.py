@@ -114,6 +114,11 @@ class Mirror:
     def key(self) -> str:
         return key_of([self.link])
 
+    def hang_up(self, response: Response) -> None:
+        """Close a response that nobody will read."""
+        response.close()
+        self.has_hung_up = True
+
 
 class RemoteFile:
     """The results are those of the first response.
@@ -242,7 +247,7 @@ class RemoteFile:
         try:
             await self._check(mirror, response)
         except BaseException as error:
-            response.close()
+            mirror.hang_up(response)
             if isinstance(error, GatewayError):
                 error.is_redirected = response.url != mirror.link and self._has_sent
             raise
@@ -250,7 +255,7 @@ class RemoteFile:
             return await self._open_address(mirror, wanted, address, plain_hops)
         if response.extent.start == wanted.start:
             return response
-        response.close()
+        mirror.hang_up(response)
         # The file is the same, so the server may have ignored the range because of the condition, or has not got it.
         if response.redirects >= plain_hops:
             if "If-Range" not in headers:
@@ -281,14 +286,7 @@ class RemoteFile:
                 raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume")
         self._check_page(mirror, response, seen, is_named=bool(disposition))
         if known and response.status == 206 and lacks_validators(known, seen):
-            # Some servers leave them out because If-Range has matched, others always. This response must stay open, or it
-            # could be newer than the answer.
-            try:
-                whole = await self._ask(mirror, response)
-                seen = replace(whole, size=seen.size or whole.size)
-            except GatewayError:
-                if not (known.validator and mirror.knows_if_range):  # else If-Range has to be enough
-                    raise
+            seen = await self._add_validators(mirror, response, known, seen)
         seen = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
         if mirror is self.mirrors[0]:
             self.validator = self.validator or seen.validator
@@ -297,6 +295,20 @@ class RemoteFile:
             response.url != mirror.link or not has_token(mirror.link)
         )
         await self._remember(mirror, seen)
+
+    async def _add_validators(self, mirror: Mirror, response: Response, known: Version, seen: Version) -> Version:
+        """Return the version of a part that has come without validators. Raises `GatewayError`.
+
+        Some servers leave them out because If-Range has matched, others always. The response must stay open meanwhile, or it
+        could be newer than the answer.
+        """
+        try:
+            whole = await self._ask(mirror, response)
+        except GatewayError:
+            if not (known.validator and mirror.knows_if_range):
+                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
+            whole = known  # the server may allow only one connection, so If-Range has to be enough
+        return replace(whole, size=seen.size or whole.size)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         seen = replace(seen, links=key_of(self._session.links), server=name_of_server(mirror.link))
@@ -389,6 +401,8 @@ class RemoteFile:
         known = self._versions.get(mirror.key) or next(sharing, None)
         if known and not self.is_in_doubt:
             try:
+                if lacks_validators(known, seen):
+                    raise self._changed(mirror)  # nothing shows that it is the same file
                 return await self._compare(mirror, known, seen, ask_again)
             except GatewayError:
                 if not self._spec.has_checksum:
@@ -443,8 +457,7 @@ class RemoteFile:
 
     async def _close_and_ask(self, mirror: Mirror, response: Response) -> Version:
         """Like `_ask`, but close the response first, because many file hosts allow only one connection."""
-        response.close()
-        mirror.has_hung_up = True
+        mirror.hang_up(response)
         seen = await self._ask(mirror, response)
         mirror.has_hung_up = True
         return seen

@@ -48,6 +48,9 @@ SUCCESSES = frozenset({200, 203, 206})
 
 REDIRECTS = frozenset({300, 301, 302, 303, 307, 308})
 
+MAX_ADDRESS_CHARS = 16_384
+"""The limit of CDNs. A signature can make the target of a redirect longer than a task's link may be."""
+
 MAX_SERVER_CHARS = 260
 """The longest host name (RFC 1035, section 2.3.4), and a port."""
 
@@ -294,7 +297,7 @@ class Session:
         try:
             is_magnet = split(location).scheme == "magnet"
             target = clean_link(location) if is_magnet else _resolve(url, location.strip())
-            check_link(target)
+            check_link(target, max_chars=MAX_ADDRESS_CHARS)
         except (ValueError, InvalidInput):
             scheme = split(location).scheme[:20] or split(url).scheme
             raise GatewayError(retry.REDIRECT_LOOP, message("failure.bad_redirect", scheme=scheme)) from None

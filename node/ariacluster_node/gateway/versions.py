@@ -98,7 +98,9 @@ def compare(known: Version, seen: Version) -> Verdict:
         return Verdict.CHECK_HEAD if known.strong_date and _differ(known.modified, seen.modified) else Verdict.SAME
     # Without a date to compare with, a file that was modified after the download began is still another one.
     if _differ(known.modified, seen.modified) or (not known.modified and 0 < known.date < seen.modified):
-        return Verdict.CHANGED if known.strong_date or seen.strong_date else Verdict.CHECK_DATE
+        is_fresh = not (known.strong_date or seen.strong_date)
+        # A script that labels its local time as GMT sends dates that seem hours old.
+        return Verdict.CHECK_DATE if is_fresh or _have_one_age(known, seen) else Verdict.CHANGED
     return Verdict.SAME
 
 
@@ -119,9 +121,13 @@ def with_new_validators(known: Version, seen: Version) -> Version:
 
 def is_clock(known: Version, seen: Version, again: Version) -> bool:
     """Return whether the modification date keeps step with the server's time. That of a file that is replaced doesn't."""
-    ages = [one.date - one.modified for one in (known, seen, again) if one.modified]
     has_moved = again.modified > seen.modified and compare(known, again) is Verdict.CHECK_DATE
-    return has_moved and max(ages) - min(ages) <= 1000  # both are rounded to seconds
+    return has_moved and _have_one_age(*(one for one in (known, seen, again) if one.modified))
+
+
+def _have_one_age(*versions: Version) -> bool:
+    ages = [one.date - one.modified for one in versions]
+    return max(ages) - min(ages) <= 1000  # both are rounded to seconds
 
 
 def lacks_validators(known: Version, seen: Version) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import gzip
+import time
 from collections.abc import Callable
 from email.utils import formatdate
 from typing import Any, NamedTuple
@@ -62,6 +63,8 @@ REPLACEMENTS = {
     "no validators with a range": Replacement(if_range=False, has_bare_ranges=True),
     "only a weak ETag, not with a range": Replacement(lambda n: {"ETag": f'W/"{n}"'}, has_bare_ranges=True),
     "no validators any more": Replacement(lambda n: {} if n else {"ETag": '"0"'}, NEW[::-1], if_range=False),
+    "no validators any more, the same start": Replacement(lambda n: {} if n else {"ETag": '"0"'}),
+    "an ETag in place of the date": Replacement(lambda n: {"ETag": '"1"'} if n else {"Last-Modified": DATES[0]}),
     "behind a redirect": Replacement(is_redirected=True),
 }
 
@@ -126,8 +129,34 @@ async def test_doubt_is_settled_with_a_server_that_allows_one_connection(node: N
 
     cases: dict[str, Callable[[int], dict[str, str]]] = {
         "current time": lambda _: {"Last-Modified": formatdate(usegmt=True)},
+        "local time": lambda _: {"Last-Modified": formatdate(time.time() - 5 * 3600, usegmt=True)},
         "an ETag per machine": lambda number: {"ETag": f'"{number}"', "Last-Modified": DATES[0]},
         "no date with a range": lambda number: {"Last-Modified": DATES[0]} if number == 1 else {},
+    }
+    await check_all(check, cases)
+
+
+async def test_server_that_allows_one_connection_and_has_no_usable_condition_sends_the_file(node: Node) -> None:
+    async def check(answer: Callable[[Request], Response]) -> None:
+        def script(request: Request) -> Response:
+            if server.sending:
+                return Response(403)
+            response = answer(request)
+            response.rate, response.cut = 2_000_000, 1_500_000 if len(server.requests) == 1 else None
+            return response
+
+        async with scripted(script) as server:
+            await assert_downloads(node, f"{server.url}/f.bin", OLD, options={"split": "1"})
+
+    cases: dict[str, Callable[[Request], Response]] = {
+        "If-Range gets the whole file": lambda request: (
+            Response(200, {"ETag": '"1"'}, OLD)
+            if "If-Range" in request.headers
+            else file(request, OLD, {"ETag": '"1"'})
+        ),
+        "a weak ETag, not with a range": lambda request: file(
+            request, OLD, {} if "Range" in request.headers else {"ETag": 'W/"1"'}
+        ),
     }
     await check_all(check, cases)
 

@@ -30,6 +30,7 @@ LOGIN = {"http-user": "me", "http-passwd": "secret"}
         ("//{address}/g.bin", "/g.bin"),
         ("HTTP://{address}?g", "/?g"),
         ("/a//g.bin", "/a//g.bin"),
+        pytest.param(f"/g.bin?sig={'a' * 9000}", f"/g.bin?sig={'a' * 9000}", id="longer than a link"),
         ("/a%2Fb/%7Eg%2b.bin?sig=a%2Fb%3d+c&t=%3A", "/a%2Fb/%7Eg%2b.bin?sig=a%2Fb%3d+c&t=%3A"),
         ("/my file ü.bin", "/my%20file%20%C3%BC.bin"),
     ],
