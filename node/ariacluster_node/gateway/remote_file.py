@@ -51,6 +51,9 @@ NEXT_DATE_AFTER_S = 1.1
 HANG_UP_S = 0.5
 """Time for a server that allows only one connection to notice that the last one is closed."""
 
+RATE_LIMIT_S = 5.0
+"""Time for a server that has refused a request because it came too soon after the last one."""
+
 METALINK_NAME = "linked document.meta4"
 
 _CONDITION_REFUSED = (400, 412)
@@ -264,10 +267,18 @@ class RemoteFile:
         return await self._open_address(mirror, wanted, response.url, 0)
 
     async def _get(self, mirror: Mirror, headers: dict[str, str], address: str, plain_hops: int = 0) -> Response:
+        """Send a request. One that follows a hang-up gets a second try, because a new attempt would need both again."""
+        get = partial(self._session.get, mirror.link, headers, address=address, plain_hops=plain_hops)
         if mirror.has_hung_up:
             mirror.has_hung_up = False
             await asyncio.sleep(HANG_UP_S)
-        return await self._session.get(mirror.link, headers, address=address, plain_hops=plain_hops)
+            try:
+                return await get()
+            except GatewayError as error:
+                if error.kind is not FailureKind.THROTTLED or error.retry_after > RATE_LIMIT_S * 1000:
+                    raise
+            await asyncio.sleep(RATE_LIMIT_S)
+        return await get()
 
     # -- the response ------------------------------------------------------------------------------------------------
 
@@ -287,14 +298,18 @@ class RemoteFile:
         self._check_page(mirror, response, seen, is_named=bool(disposition))
         if known and response.status == 206 and lacks_validators(known, seen):
             seen = await self._add_validators(mirror, response, known, seen)
-        seen = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
+        kept = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
+        if (
+            not response.extent.start and 0 < seen.size == kept.size
+        ):  # the servers behind a link label a file differently
+            kept = replace(kept, media_type=seen.media_type, encoding=seen.encoding)
         if mirror is self.mirrors[0]:
-            self.validator = self.validator or seen.validator
+            self.validator = self.validator or kept.validator
         # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
-        mirror.allows_more_requests |= bool(seen.validator or self._spec.has_checksum) and (
+        mirror.allows_more_requests |= bool(kept.validator or self._spec.has_checksum) and (
             response.url != mirror.link or not has_token(mirror.link)
         )
-        await self._remember(mirror, seen)
+        await self._remember(mirror, kept)
 
     async def _add_validators(self, mirror: Mirror, response: Response, known: Version, seen: Version) -> Version:
         """Return the version of a part that has come without validators. Raises `GatewayError`.
@@ -304,10 +319,13 @@ class RemoteFile:
         """
         try:
             whole = await self._ask(mirror, response)
-        except GatewayError:
-            if not (known.validator and mirror.knows_if_range):
-                raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
-            whole = known  # the server may allow only one connection, so If-Range has to be enough
+        except GatewayError as error:
+            if known.validator and mirror.knows_if_range:
+                whole = known  # the server may allow only one connection, so If-Range has to be enough
+            elif self._spec.has_checksum:
+                whole = seen
+            else:
+                raise error if error.retry_after else GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
         return replace(whole, size=seen.size or whole.size)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
@@ -418,8 +436,7 @@ class RemoteFile:
             known = replace(content, last_modified=date, date=first.date if date else 0)
             return await self._compare(mirror, known, seen, ask_again)
         kept = await self._compare(mirror, replace(content, date=first.date), seen, ask_again)
-        await self._admit(mirror, first, seen, ask_again)
-        return kept
+        return with_new_validators(kept, await self._admit(mirror, first, seen, ask_again))
 
     async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
         """Like `_verify`, against one known version. A further request settles a doubt."""
@@ -438,10 +455,10 @@ class RemoteFile:
             return with_new_validators(kept, seen)
         raise self._changed(mirror)
 
-    async def _admit(self, mirror: Mirror, first: Version, seen: Version, ask_again: ReadVersion) -> None:
-        """Raise `GatewayError` unless a further mirror, whose validators are its own, has the version of the others.
+    async def _admit(self, mirror: Mirror, first: Version, seen: Version, ask_again: ReadVersion) -> Version:
+        """Return the version of a further mirror, whose validators are its own. Raises `GatewayError` unless it has the file.
 
-        It has if a known mirror still has that version, and both begin with the same bytes. FTP doesn't show these.
+        It has if a known mirror still has its version, and both begin with the same bytes. FTP doesn't show these.
         """
         head = first.head
         if telling := {key for key, one in self._versions.items() if one.etag or one.modified}:
@@ -452,8 +469,10 @@ class RemoteFile:
                         head = response.head_hash
             if not head:
                 raise UnconfirmedMirror(name_of_server(mirror.link))
-        if compare(replace(seen, head=head), await ask_again()) is Verdict.CHANGED:
+        whole = await ask_again()
+        if compare(replace(seen, head=head), whole) is Verdict.CHANGED:
             raise self._changed(mirror)
+        return whole
 
     async def _close_and_ask(self, mirror: Mirror, response: Response) -> Version:
         """Like `_ask`, but close the response first, because many file hosts allow only one connection."""
@@ -464,7 +483,16 @@ class RemoteFile:
 
     async def _ask(self, mirror: Mirror, response: Response) -> Version:
         """Return the version that the server of an earlier response has now. Raises `GatewayError`."""
-        address = response.url if response.url == mirror.address else ""
+        # The link may lead to another server each time, so it is asked only if the address fails, as expired ones do.
+        if response.url != mirror.link and not mirror.signs_ranges:
+            try:
+                return await self._version_at(mirror, response.url)
+            except GatewayError as error:
+                if error.kind is FailureKind.THROTTLED:
+                    raise
+        return await self._version_at(mirror, "")
+
+    async def _version_at(self, mirror: Mirror, address: str) -> Version:
         with closing(await self._get(mirror, {}, address)) as again:
             seen = await self._read_version(again)
             self._check_page(mirror, again, seen, is_named="Content-Disposition" in again.headers)

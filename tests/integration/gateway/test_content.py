@@ -5,6 +5,7 @@ import gzip
 import time
 from collections.abc import Callable
 from email.utils import formatdate
+from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 import pytest
@@ -20,6 +21,7 @@ from tests.integration.gateway.downloading import (
     content,
     ended,
     first_error,
+    messages,
     wait_for,
 )
 from tests.support.nodes import Node
@@ -157,6 +159,89 @@ async def test_server_that_allows_one_connection_and_has_no_usable_condition_sen
         "a weak ETag, not with a range": lambda request: file(
             request, OLD, {} if "Range" in request.headers else {"ETag": 'W/"1"'}
         ),
+    }
+    await check_all(check, cases)
+
+
+def without_validators_in_parts(request: Request, body: bytes, etag: str, *, if_range: bool = True) -> Response:
+    response = file(request, body, {"ETag": etag}, if_range=if_range)
+    if response.status == 206:
+        del response.headers["ETag"]
+    return response
+
+
+async def test_part_without_validators_is_confirmed_by_its_own_server(node: Node) -> None:
+    """The link leads to an old and a new mirror in turn."""
+
+    def script(request: Request) -> Response:
+        if request.path == "/f.bin":
+            return redirect(f"/{next(mirrors)}/f.bin")
+        if request.path == "/new/f.bin":
+            return without_validators_in_parts(request, NEW, '"2"', if_range=False)
+        response = Response(500) if "Range" in request.headers else file(request, OLD, {"ETag": '"1"'})
+        response.cut = 1_500_000 if len(server.requests) == 2 else None
+        return response
+
+    mirrors = chain(["old", "new"], repeat("old"))
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/f.bin", OLD, options={"split": "1"})
+
+
+async def test_further_mirror_without_validators_in_parts_is_not_mixed(node: Node) -> None:
+    """The file is replaced while the second mirror sends its first part."""
+
+    def first(request: Request) -> Response:
+        if not request.headers.get("Range", "bytes=0-").startswith("bytes=0-"):
+            return Response(404)
+        response = file(request, current[0], {"ETag": f'"a{current[0] is NEW}"'})
+        response.cut = 1_500_000 if len(one.requests) == 1 else None
+        return response
+
+    def second(request: Request) -> Response:
+        response = without_validators_in_parts(request, current[0], f'"b{current[0] is NEW}"')
+        if len(other.requests) == 3:  # the first two have shown that it has the file
+            response.cut, current[0] = 1_200_000, NEW
+        return response
+
+    current = [OLD]
+    async with scripted(first) as one, scripted(second, "127.0.0.2") as other:
+        urls = [f"{one.url}/f.bin", f"{other.url}/f.bin"]
+        task = await ended(node, await add(node, urls=urls, options={"split": "1", "uri-selector": "inorder"}))
+    is_new = await content(node, task) == NEW
+    assert is_new, "completed with two versions"
+
+
+async def test_paused_download_keeps_its_data_although_the_server_is_awkward(node: Node) -> None:
+    """Each case gets a request and its number after the pause."""
+
+    async def check(answer: Callable[[Request, int], Response]) -> None:
+        def script(request: Request) -> Response:
+            if len(server.requests) > 1:
+                return answer(request, len(server.requests) - 1)
+            response = file(request, OLD, etag)
+            response.cut, response.cut_when = len(OLD) // 2, asyncio.Event()
+            return response
+
+        async with scripted(script) as server:
+            task = await add(node, f"{server.url}/f.tar.gz", options={"split": "1"})
+            await wait_for(node, task, lambda task: task["completed_bytes"] > 1_500_000)
+            assert (await node.post(f"/tasks/{task}/pause"))[0] == 200
+            await wait_for(node, task, lambda task: not task["connections"])
+            assert (await node.post(f"/tasks/{task}/resume"))[0] == 200
+            done = await ended(node, task)
+        is_right = await content(node, done) == OLD
+        assert is_right and not any("starts" in text for text in messages(done)), messages(done)
+
+    def rate_limited(request: Request, _: int) -> Response:
+        times.append(time.monotonic())
+        return Response(503) if times[-1] - times[-2] < 1 else file(request, OLD, etag)
+
+    etag, times, busy = {"ETag": 'W/"1"'}, [0.0], Response(429, {"Retry-After": "1"})
+    cases: dict[str, Callable[[Request, int], Response]] = {
+        "another type": lambda request, _: file(request, OLD, etag | {"Content-Type": "text/plain"}),
+        "another encoding": lambda request, _: file(request, OLD, etag | {"Content-Encoding": "gzip"}),
+        "one request per second": rate_limited,
+        "busy once": lambda request, n: busy if n == 3 else without_validators_in_parts(request, OLD, etag["ETag"]),
     }
     await check_all(check, cases)
 
