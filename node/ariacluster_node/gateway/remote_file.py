@@ -319,13 +319,17 @@ class RemoteFile:
         """
         try:
             whole = await self._ask(mirror, response)
-        except GatewayError as error:
+        except GatewayError:
             if known.validator and mirror.knows_if_range:
                 whole = known  # the server may allow only one connection, so If-Range has to be enough
             elif self._spec.has_checksum:
                 whole = seen
             else:
-                raise error if error.retry_after else GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
+                await asyncio.sleep(RATE_LIMIT_S)
+                try:
+                    whole = await self._ask(mirror, response)
+                except GatewayError:  # the open response may be the cause, so a new attempt would fail here again
+                    raise GatewayError(retry.CANNOT_RESUME, "failure.no_resume") from None
         return replace(whole, size=seen.size or whole.size)
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
@@ -460,7 +464,8 @@ class RemoteFile:
 
         It has if a known mirror still has its version, and both begin with the same bytes. FTP doesn't show these.
         """
-        head = first.head
+        # This comes first, because the file may be replaced after the known mirror has answered.
+        whole, head = await ask_again(), first.head
         if telling := {key for key, one in self._versions.items() if one.etag or one.modified}:
             head = ""
             for one in self.mirrors if mirror in self.mirrors else ():
@@ -469,7 +474,6 @@ class RemoteFile:
                         head = response.head_hash
             if not head:
                 raise UnconfirmedMirror(name_of_server(mirror.link))
-        whole = await ask_again()
         if compare(replace(seen, head=head), whole) is Verdict.CHANGED:
             raise self._changed(mirror)
         return whole
@@ -488,7 +492,7 @@ class RemoteFile:
             try:
                 return await self._version_at(mirror, response.url)
             except GatewayError as error:
-                if error.kind is FailureKind.THROTTLED:
+                if error.retry_after:
                     raise
         return await self._version_at(mirror, "")
 

@@ -5,6 +5,7 @@ import gzip
 import time
 from collections.abc import Callable
 from email.utils import formatdate
+from functools import partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple
 
@@ -31,6 +32,13 @@ pytestmark = MARKS
 
 OLD, NEW = LARGE[:4_000_000], LARGE[:100_000] + LARGE[4_100_000:]
 DATES = ("Wed, 01 Jan 2025 00:00:00 GMT", "Thu, 02 Jan 2025 00:00:00 GMT")
+
+
+def without_validators_in_parts(request: Request, body: bytes, etag: str, *, if_range: bool = True) -> Response:
+    response = file(request, body, {"ETag": etag}, if_range=if_range)
+    if response.status == 206:
+        del response.headers["ETag"]
+    return response
 
 
 class Replacement(NamedTuple):
@@ -139,10 +147,12 @@ async def test_doubt_is_settled_with_a_server_that_allows_one_connection(node: N
 
 
 async def test_server_that_allows_one_connection_and_has_no_usable_condition_sends_the_file(node: Node) -> None:
-    async def check(answer: Callable[[Request], Response]) -> None:
+    async def check(case: tuple[Callable[[Request], Response], Response]) -> None:
+        answer, refusal = case
+
         def script(request: Request) -> Response:
             if server.sending:
-                return Response(403)
+                return refusal
             response = answer(request)
             response.rate, response.cut = 2_000_000, 1_500_000 if len(server.requests) == 1 else None
             return response
@@ -150,24 +160,17 @@ async def test_server_that_allows_one_connection_and_has_no_usable_condition_sen
         async with scripted(script) as server:
             await assert_downloads(node, f"{server.url}/f.bin", OLD, options={"split": "1"})
 
-    cases: dict[str, Callable[[Request], Response]] = {
-        "If-Range gets the whole file": lambda request: (
-            Response(200, {"ETag": '"1"'}, OLD)
-            if "If-Range" in request.headers
-            else file(request, OLD, {"ETag": '"1"'})
-        ),
-        "a weak ETag, not with a range": lambda request: file(
-            request, OLD, {} if "Range" in request.headers else {"ETag": 'W/"1"'}
-        ),
+    def whole_for_if_range(request: Request) -> Response:
+        etag = {"ETag": '"1"'}
+        return Response(200, etag, OLD) if "If-Range" in request.headers else file(request, OLD, etag)
+
+    weak = partial(without_validators_in_parts, body=OLD, etag='W/"1"')
+    cases: dict[str, tuple[Callable[[Request], Response], Response]] = {
+        "If-Range gets the whole file": (whole_for_if_range, Response(403)),
+        "a weak ETag, not with a range": (weak, Response(403)),
+        "the same with Retry-After": (weak, Response(429, {"Retry-After": "1"})),
     }
     await check_all(check, cases)
-
-
-def without_validators_in_parts(request: Request, body: bytes, etag: str, *, if_range: bool = True) -> Response:
-    response = file(request, body, {"ETag": etag}, if_range=if_range)
-    if response.status == 206:
-        del response.headers["ETag"]
-    return response
 
 
 async def test_part_without_validators_is_confirmed_by_its_own_server(node: Node) -> None:
@@ -185,6 +188,22 @@ async def test_part_without_validators_is_confirmed_by_its_own_server(node: Node
     mirrors = chain(["old", "new"], repeat("old"))
     async with scripted(script) as server:
         await assert_downloads(node, f"{server.url}/f.bin", OLD, options={"split": "1"})
+
+
+async def test_part_from_a_single_use_address_is_confirmed_by_the_link(node: Node) -> None:
+    def script(request: Request) -> Response:
+        if request.path == "/f.bin":
+            return redirect(f"/{len(server.requests)}/f.bin")
+        if sum(one.path == request.path for one in server.requests) > 1:
+            return Response(403 if request.path == "/1/f.bin" else 503)
+        if request.path != "/1/f.bin":
+            return without_validators_in_parts(request, NEW, '"2"', if_range=False)
+        response = file(request, OLD, {"ETag": '"1"'})
+        response.cut = 1_500_000
+        return response
+
+    async with scripted(script) as server:
+        await assert_downloads(node, f"{server.url}/f.bin", NEW, options={"split": "1"})
 
 
 async def test_further_mirror_without_validators_in_parts_is_not_mixed(node: Node) -> None:
