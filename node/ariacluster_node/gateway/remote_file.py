@@ -299,9 +299,8 @@ class RemoteFile:
         if known and response.status == 206 and lacks_validators(known, seen):
             seen = await self._add_validators(mirror, response, known, seen)
         kept = await self._verify(mirror, seen, partial(self._close_and_ask, mirror, response))
-        if (
-            not response.extent.start and 0 < seen.size == kept.size
-        ):  # the servers behind a link label a file differently
+        # The servers behind one link may give the same file different media types or encodings.
+        if not response.extent.start and 0 < seen.size == kept.size:
             kept = replace(kept, media_type=seen.media_type, encoding=seen.encoding)
         if mirror is self.mirrors[0]:
             self.validator = self.validator or kept.validator

@@ -279,7 +279,7 @@ def _placement_reason(task: Task, c: Candidate, strategy: Strategy) -> str:
 
 
 def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool:
-    """Return whether the task waits for this node, which has its partial data and has only begun to miss its servers."""
+    """Return whether the task waits for this node, because it has the partial data and its outage is still short."""
     if node.id != task.data_node or node.unavailable_reason or not node.matches(requirements_of(task)):
         return False
     origins = origins_of(task.spec)
