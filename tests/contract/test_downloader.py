@@ -139,7 +139,7 @@ async def _real(aria2: str, tmp_path: Path) -> AsyncIterator[RealBench]:
         network,
         flags=Aria2Flags(slots=2, dht=False, lpd=False),
         aria2c=(await locate(environ={"PATH": BINARIES[aria2]})).path,
-        timings=SupervisorTimings(check_interval=0.2, hang_timeout=2.0, first_delay=0.1),
+        timings=SupervisorTimings(check_interval=0.2, first_delay=0.1),
     )
     async with serving() as origin:
         await downloader.start()

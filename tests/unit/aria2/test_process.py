@@ -15,6 +15,7 @@ from typing import IO, Any
 import msgspec
 import psutil
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput, StartFailed, Unavailable
 from ariacluster.messages import to_text
@@ -37,7 +38,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 A, B = "00000000000000aa", "00000000000000bb"
 BINARIES = {"installed": "/usr/bin:/usr/local/bin", "packaged": ""}
 PIECE = 1 << 18
-QUICK = SupervisorTimings(check_interval=0.1, hang_timeout=1.0, first_delay=0.05, idle_timeout=600)
+QUICK = SupervisorTimings(check_interval=0.1, first_delay=0.05, idle_timeout=600)
+"""With the real `hang_timeout`, because a busy disk can block aria2c for seconds."""
 
 Make = Callable[..., Awaitable[Aria2Downloader]]
 
@@ -168,12 +170,13 @@ async def test_killed_aria2c_is_replaced(downloader: Aria2Downloader) -> None:
     assert await downloader.poll() == {}
 
 
-async def test_hung_aria2c_is_killed_and_replaced(downloader: Aria2Downloader) -> None:
-    first = downloader.pid
-    assert first
-    os.kill(first, signal.SIGSTOP)
-    await until(lambda: downloader.pid not in (None, first), "a new aria2c", timeout=15)
-    assert not psutil.pid_exists(first)
+async def test_hung_aria2c_is_killed_and_replaced(path: str, tmp_path: Path) -> None:
+    async with running(tmp_path / "data", path, replace(QUICK, hang_timeout=1.0)) as downloader:
+        first = downloader.pid
+        assert first
+        os.kill(first, signal.SIGSTOP)
+        await until(lambda: downloader.pid not in (None, first), "a new aria2c", timeout=15)
+        assert not psutil.pid_exists(first)
 
 
 async def test_two_instances_run_on_one_machine(path: str, tmp_path: Path, origin: Origin) -> None:
