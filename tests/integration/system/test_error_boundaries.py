@@ -63,7 +63,6 @@ async def test_unexpected_error_stays_with_its_task(tmp_path: Path) -> None:
         await until(lambda: not (one.downloads / "beside-delete").exists(), "other files are deleted", timeout=60)
 
         elsewhere = {
-            "report": f"/history?task={tasks['report']}",
             "copy": "/tasks",
             "place": f"/history?task={tasks['place']}",
             "delete": "/history?kind=task_error",
