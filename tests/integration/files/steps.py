@@ -1,0 +1,120 @@
+"""What a user does with tasks, nodes and disks."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from tests.support.folders import files_in
+from tests.support.nodes import Node
+from tests.support.processes import until
+
+SHARED_NODES = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.asyncio(loop_scope="module")]
+"""The marks of a module that uses the fixtures of this folder."""
+
+PATIENCE_S = 60
+
+
+async def ask(node: Node, method: str, path: str, body: Any = None) -> Any:
+    """Return the answer to a request that must succeed."""
+    status, answer = await node.call(method, path, body)
+    assert status < 300, (status, answer)
+    return answer
+
+
+async def add(node: Node, url: str, /, **fields: Any) -> Any:
+    """Add a download that runs on this node."""
+    return await ask(node, "POST", "/tasks", {"url": url, "node": node.name, **fields})
+
+
+async def download(node: Node, url: str, /, **fields: Any) -> Any:
+    """Download on this node, and return the completed task."""
+    return await completed(node, await add(node, url, **fields))
+
+
+async def task_when(node: Node, task: Any, condition: Callable[[Any], object], what: str) -> Any:
+    """Return the task, as this node shows it, once the condition holds."""
+    found: Any = None
+
+    async def holds() -> bool:
+        nonlocal found
+        status, found = await node.get(f"/tasks/{task['id']}")
+        return status == 200 and bool(condition(found))
+
+    try:
+        await until(holds, what, timeout=PATIENCE_S)
+    except TimeoutError as error:
+        raise AssertionError(f"{error}: {found}") from None
+    return found
+
+
+async def completed(node: Node, task: Any) -> Any:
+    return await task_when(node, task, lambda found: found["status"] == "completed", "the task is completed")
+
+
+def holders(task: Any) -> set[str]:
+    """Return the names of the nodes where the task's files can be read."""
+    return {place["node"]["name"] for place in task["locations"] if place["online"]}
+
+
+async def stored_on(task: Any, *nodes: Node) -> Any:
+    """Return the task once its files can be read on exactly these nodes."""
+    names = {node.name for node in nodes}
+    return await task_when(nodes[0], task, lambda found: holders(found) == names, f"the files are on {sorted(names)}")
+
+
+async def read(node: Node, path: str, **headers: str) -> tuple[int, bytes]:
+    """Return the status and body of a GET."""
+    async with (
+        aiohttp.ClientSession() as session,
+        session.get(f"http://{node.address}{path}", headers=headers) as response,
+    ):
+        return response.status, await response.read()
+
+
+def user_files(folder: Path) -> dict[str, bytes]:
+    """Return the files below a folder by relative path, without those of the program."""
+    return {path: content for path, content in files_in(folder).items() if ".ariacluster" not in path}
+
+
+def edit(path: Path, *, keep_time: bool = False) -> bytes:
+    """Change some bytes in place, and return the new content. `keep_time`: restore the time, as tag editors can."""
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(before.st_size // 2)
+        file.write(b"edit")
+    later_ns = 0 if keep_time else 10 * 10**9
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns + later_ns))
+    return path.read_bytes()
+
+
+async def run(*command: str | Path) -> str:
+    """Run a program. Return its output if it fails, otherwise an empty string."""
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+        )
+    except FileNotFoundError as error:
+        return str(error)
+    output, _ = await process.communicate()
+    return (output.decode() or f"exit code {process.returncode}") if process.returncode else ""
+
+
+@asynccontextmanager
+async def mounted(place: Path, *arguments: str | Path) -> AsyncIterator[Path]:
+    """Run `mount ARGUMENTS PLACE`, and unmount at the end. Skip the test if that is not possible.
+
+    By default it mounts an empty tmpfs, which hides a folder as if its disk were unmounted.
+    """
+    await asyncio.to_thread(place.mkdir, parents=True, exist_ok=True)
+    if problem := await run("mount", *(arguments or ("-t", "tmpfs", "tmpfs")), place):
+        pytest.skip(f"nothing can be mounted here: {problem}")
+    try:
+        yield place
+    finally:
+        assert not await run("umount", "--lazy", place)
