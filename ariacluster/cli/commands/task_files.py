@@ -4,7 +4,7 @@ import asyncio
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Annotated
@@ -167,39 +167,55 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
 
 
 async def _save(client: NodeClient, task_id: str, index: int, target: Path, show: Callable[[int, int], None]) -> int:
-    """Save one file, and return its length. Continues a part that an interrupted run left."""
+    """Save one file, and return its length. Continues a part that an interrupted run left, and skips a file that it saved.
+
+    Raises `Conflict` if something else is at `target`.
+    """
     info = await client.file_info(task_id, index)
-    if _is_saved(target, info.length):
-        return info.length
-    # The name contains the ETag, so that a partial file of another version is never continued.
-    part = target.with_name(f"{target.name[:50]}.{re.sub('[^0-9a-zA-Z-]', '', info.etag)[:40]}.part")
-    progress_at = time.monotonic()
+
+    async def read(done: int) -> AsyncIterator[bytes]:
+        progress_at = time.monotonic()
+        while done < info.length:
+            try:
+                async for block in client.read_file(task_id, index, start=done, etag=info.etag):
+                    yield block
+                    done, progress_at = done + len(block), time.monotonic()
+                    show(done, info.length)
+            except AriaClusterError as error:
+                if error.status != 503 or time.monotonic() - progress_at > MAX_OUTAGE_S:
+                    raise
+                await asyncio.sleep(RETRY_DELAY_S)
+
+    # The name contains the number and the ETag, so that a part of another file or version is never continued.
+    part = target.with_name(f"{target.name[:50]}.{index}.{re.sub('[^0-9a-zA-Z-]', '', info.etag)[:40]}.part")
     try:
+        if _may_be_saved(target, info.length):
+            with target.open("rb") as saved:
+                async for block in read(0):
+                    if saved.read(len(block)) != block:
+                        raise _name_taken(target)
+            return info.length
         target.parent.mkdir(parents=True, exist_ok=True)
         with part.open("ab") as output:
-            while (done := output.tell()) < info.length:
-                try:
-                    async for block in client.read_file(task_id, index, start=done, etag=info.etag):
-                        output.write(block)
-                        show(output.tell(), info.length)
-                        progress_at = time.monotonic()
-                except AriaClusterError as error:
-                    if error.status != 503 or time.monotonic() - progress_at > MAX_OUTAGE_S:
-                        raise
-                    await asyncio.sleep(RETRY_DELAY_S)
+            async for block in read(output.tell()):
+                output.write(block)
         part.rename(target)
     except OSError as error:
         raise AriaClusterError(f"Cannot write {error.filename or target}: {error.strerror or error}.") from None
     return info.length
 
 
-def _is_saved(target: Path, length: int) -> bool:
-    """Return whether an earlier run saved the file. Raises `Conflict` if something else is there."""
+def _may_be_saved(target: Path, length: int) -> bool:
+    """Return whether a file of this length is there. Raises `Conflict` if something else is."""
     if not os.path.lexists(target):
         return False
     if target.is_file() and target.stat().st_size == length:
         return True
-    raise Conflict(f"{target} exists already. Choose another name with -O, or move it away.")
+    raise _name_taken(target)
+
+
+def _name_taken(target: Path) -> Conflict:
+    return Conflict(f"{target} exists already. Choose another name with -O, or move it away.")
 
 
 def _progress(output: Output) -> "Progress":

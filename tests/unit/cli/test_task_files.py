@@ -85,12 +85,11 @@ async def test_interrupted_download_continues(tmp_path: Path, monkeypatch: pytes
         return await task_files._save(cast(NodeClient, client), "a", 1, target, lambda done, total: None)
 
     target.parent.mkdir()
-    (target.parent / "a.v1.part").write_bytes(CONTENT[:2])
+    (target.parent / "a.1.v1.part").write_bytes(CONTENT[:2])
     assert await save() == 10
     assert (target.read_bytes(), client.starts) == (CONTENT, [2, 5, 8])
     assert [path.name for path in target.parent.iterdir()] == ["a"]
     assert await save() == 10
-    assert len(client.starts) == 3, "a file that is there is not fetched again"
-    target.write_bytes(b"of the user")
+    target.write_bytes(CONTENT[:-1] + b"x")
     with pytest.raises(Conflict, match="exists already"):
         await save()
