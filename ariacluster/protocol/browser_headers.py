@@ -4,9 +4,9 @@ The process that answers the browser sets them itself. Another node supplies byt
 suggests a file name.
 """
 
-import mimetypes
 import re
 from collections.abc import Mapping
+from pathlib import PurePosixPath
 from urllib.parse import quote
 
 from ariacluster.domain.errors import NotFound, Unavailable
@@ -26,14 +26,19 @@ SECURITY_HEADERS = {
 
 PLAYER_POLICY = f"{_BASE_POLICY}; img-src 'self'; media-src 'self'; object-src 'self'; style-src 'unsafe-inline'"
 
-TYPES = mimetypes.MimeTypes()
-TYPES.add_type("video/x-matroska", ".mkv")
-TYPES.add_type("audio/flac", ".flac")
-TYPES.add_type("audio/ogg", ".ogg")
-TYPES.add_type("application/zip", ".zip")
+PLAYABLE_TYPES = {
+    "aac": "audio/aac", "flac": "audio/flac", "m4a": "audio/mp4", "m4b": "audio/mp4", "mka": "audio/x-matroska",
+    "mp3": "audio/mpeg", "oga": "audio/ogg", "ogg": "audio/ogg", "opus": "audio/ogg", "wav": "audio/wav", "weba": "audio/webm",
+    "3gp": "video/3gpp", "avi": "video/x-msvideo", "m4v": "video/mp4", "mkv": "video/x-matroska", "mov": "video/quicktime",
+    "mp4": "video/mp4", "mpeg": "video/mpeg", "mpg": "video/mpeg", "ogv": "video/ogg", "webm": "video/webm",
+    "avif": "image/avif", "bmp": "image/bmp", "gif": "image/gif", "heic": "image/heic", "jpeg": "image/jpeg",
+    "jpg": "image/jpeg", "png": "image/png", "tif": "image/tiff", "tiff": "image/tiff", "webp": "image/webp",
+    "pdf": "application/pdf", "srt": "text/plain", "txt": "text/plain",
+}  # fmt: skip
+"""Types that a browser may show, by extension. Others, such as HTML and SVG, could run scripts with access to the cluster.
+Python's own table differs between its versions."""
 
-PLAYABLE = re.compile(r"(audio|video)/.+|image/(?!svg).+|application/pdf|text/plain")
-"""Types that a browser may show. Others, such as HTML, could run scripts with access to the cluster."""
+_TYPES = PLAYABLE_TYPES | {"zip": "application/zip"}
 
 FILE_STATUSES = (200, 206, 304, 416)
 
@@ -51,10 +56,9 @@ _RELAYED_HEADERS = {
 def file_headers(name: str, *, inline: bool) -> dict[str, str]:
     """Return type, disposition and policy of a file. `inline`: the browser may show it, if its type is harmless."""
     name = portable_name(name)
-    media_type, compression = TYPES.guess_type(name)
-    if media_type is None or compression or not (PLAYABLE.fullmatch(media_type) or media_type == "application/zip"):
-        media_type = "application/octet-stream"
-    inline = inline and bool(PLAYABLE.fullmatch(media_type))
+    extension = PurePosixPath(name).suffix[1:].lower()
+    media_type = _TYPES.get(extension, "application/octet-stream")
+    inline = inline and extension in PLAYABLE_TYPES
     plain = re.sub(r"[^ -~]|[%;]", "_", name)
     extended = "" if plain == name else f"; filename*=UTF-8''{quote(name, safe='')}"  # RFC 6266
     return {

@@ -1,7 +1,7 @@
 // Where the files of a completed download are, and whether they can be reached now.
 import { fileUrl, format, nodeName, state, t } from "ariacluster";
 
-const VIEWABLE = /\.(mp4|m4v|webm|mkv|mov|mp3|m4a|flac|ogg|opus|wav|jpe?g|png|gif|webp|avif|pdf|txt)$/i;
+const VIEWABLE = /\.(mp4|m4v|webm|mkv|mov|mp3|m4a|m4b|flac|ogg|opus|wav|jpe?g|png|gif|webp|avif|pdf|txt)$/i;
 
 export const isViewable = (path) => VIEWABLE.test(path); // in a browser
 
