@@ -115,7 +115,7 @@ class Watch:
 
     async def _original_of(self, task: TaskResource) -> TaskResource | None:
         """Return the task that a copy has become a part of, if the files have arrived."""
-        found = await self._client.tasks_by_id([task.copy_of]) if task.copy_of else {}
+        found = await self._client.tasks_by_id([task.id])
         return next((one for one in found.values() if task.node in [place.node.id for place in one.locations]), None)
 
     def use_next_node(self) -> None:

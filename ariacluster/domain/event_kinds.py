@@ -24,6 +24,7 @@ class Kind(StrEnum):
     TASK_CANCELED = "task_canceled"
     TASK_REMOVED = "task_removed"
     TASK_ERROR = "task_error"
+    FILES_KEPT = "files_kept"
     NODE_JOINED = "node_joined"
     NODE_LEFT = "node_left"
     NODE_LOST = "node_lost"

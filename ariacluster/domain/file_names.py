@@ -3,7 +3,7 @@ systems allow."""
 
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from email.errors import MessageError
 from email.header import decode_header, make_header
 from itertools import count
@@ -142,15 +142,26 @@ def portable_name(name: str) -> str:
 def portable_paths(paths: Iterable[str]) -> list[str]:
     """Return relative paths of files that stay in their folder on every system. Names that would be the same there, where case
     and Unicode normalization don't count, get a number."""
-    folders: dict[tuple[str, str], str] = {}
     taken: set[str] = set()
+
+    def claim(path: str, _is_folder: bool) -> bool:
+        is_free = _folded(path) not in taken
+        taken.add(_folded(path))
+        return is_free
+
+    return distinct_paths(paths, portable_name, claim)
+
+
+def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Callable[[str, bool], bool]) -> list[str]:
+    """Return a path of its own for each file. `rename` makes one name acceptable. `claim` gets each new path and whether it is
+    a folder, and returns False if it is taken; that name gets a number."""
+    folders: dict[tuple[str, str], str] = {}
     numbers = count(1)  # one series for all names, so that no number is tried twice
 
-    def claim(folder: str, name: str) -> str:
-        name = wanted = portable_name(name)
-        while _folded(folder + name) in taken:
+    def free(folder: str, name: str, is_folder: bool) -> str:
+        name = wanted = rename(name)
+        while not claim(folder + name, is_folder):
             name = numbered(wanted, next(numbers))
-        taken.add(_folded(folder + name))
         return folder + name
 
     chosen = []
@@ -159,9 +170,9 @@ def portable_paths(paths: Iterable[str]) -> list[str]:
         folder = ""
         for parent in parents:
             if (folder, parent) not in folders:
-                folders[folder, parent] = f"{claim(folder, parent)}/"
+                folders[folder, parent] = f"{free(folder, parent, True)}/"
             folder = folders[folder, parent]
-        chosen.append(claim(folder, name))
+        chosen.append(free(folder, name, False))
     return chosen
 
 

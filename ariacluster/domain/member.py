@@ -53,7 +53,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `ClusterSettings.slots_of` returns the effective number. `witness`: it votes but downloads nothing.
     `command_version`: newest command version that it understands (`COMMAND_VERSION`). `ui_port`: port of its
     web app, 0 if it has none. `download_folder`: where it saves finished files, as an absolute path.
-    `folder_markers`: the marker files in that folder, by which nodes recognize that they share it.
+    `folder_marker`: the id in that folder's marker. `folder_away`: it has missed the marker for `node_timeout`.
 
     `lost_since`: when the leader last heard from it (ms since the epoch), 0 while it is online. `vote_released`: it shut
     down and gave up its vote until it is back. `drain_until`: deadline to finish its running tasks while it is drained
@@ -77,20 +77,22 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     limits: NodeLimits = NodeLimits()
     ui_port: int = 0
     download_folder: str = ""
-    folder_markers: tuple[str, ...] = ()
+    folder_marker: str = ""
+    folder_away: bool = False
 
     @property
     def api_address(self) -> str:
         """`host:port` of its API."""
         return host_port(self.address, self.port)
 
+    @property
+    def folder(self) -> str:
+        """The id of its download folder, the same for all nodes that share it."""
+        return self.folder_marker or self.id
+
     def may_run(self, node: str | None, tags: Iterable[tuple[str, str]]) -> bool:
         """Return whether the node has all these tags and is `node` (id or name; None: any node)."""
         return node in (None, self.id, self.name) and all(self.tags.get(key) == value for key, value in tags)
-
-    def shares_folder(self, other: "Member") -> bool:
-        """Return whether both have the same download folder, for example on a network share."""
-        return self.id == other.id or any(marker in other.folder_markers for marker in self.folder_markers)
 
     def registered(self, known: "Member") -> "Member":
         """Return the record after the node registers again: fields that the cluster sets are taken from `known`."""
@@ -98,6 +100,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             self,
             joined_at=known.joined_at,
             lost_since=known.lost_since,
+            folder_away=known.folder_away,
             drain_until=known.drain_until,
             limits=known.limits,
         )

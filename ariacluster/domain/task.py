@@ -57,6 +57,7 @@ class TaskState(StrEnum):
     PENDING = "pending"
     QUEUED = "queued"
     DOWNLOADING = "downloading"
+    DELIVERING = "delivering"
     PAUSED = "paused"
     COMPLETED = "completed"
     FAILED = "failed"
@@ -67,6 +68,9 @@ P, Q, D = TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING
 
 ASSIGNED = frozenset({Q, D})
 """States in which a node works on the task."""
+
+DOWNLOADED = frozenset({TaskState.DELIVERING, TaskState.COMPLETED})
+"""States in which the download has ended, and its files are in a download folder."""
 
 FINAL = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED})
 """States that a task leaves only on a user's request."""
@@ -96,14 +100,29 @@ TRANSITIONS: dict[str, Transition] = {
         TaskState.COMPLETED,
         "the files are in the download folder, even if the attempt had already ended",
     ),
+    "deliver": Transition(
+        frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}),
+        TaskState.DELIVERING,
+        "the same, but `deliver_to` names another node",
+    ),
+    "arrive": Transition(
+        frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that `deliver_to` names"
+    ),
     "fail": Transition(frozenset({Q, D}), TaskState.FAILED, "another attempt would not help"),
     "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it"),
     "resume": Transition(frozenset({TaskState.PAUSED}), P, "a user resumed it"),
     "retry": Transition(frozenset({TaskState.FAILED, TaskState.CANCELED}), P, "a user retried it"),
-    "redownload": Transition(frozenset({TaskState.COMPLETED}), P, "a user retried it after its node was removed"),
+    "redeliver": Transition(
+        frozenset({TaskState.CANCELED}), TaskState.DELIVERING, "a user retried a canceled delivery"
+    ),
+    "redownload": Transition(
+        DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
+    ),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
-    "cancel": Transition(frozenset({P, Q, D, TaskState.PAUSED}), TaskState.CANCELED, "a user canceled it"),
+    "cancel": Transition(
+        frozenset({P, Q, D, TaskState.DELIVERING, TaskState.PAUSED}), TaskState.CANCELED, "a user canceled it"
+    ),
 }
 """All transitions between task states. `docs/task-states.md` is generated from them."""
 
@@ -122,16 +141,6 @@ DEFAULT_PRIORITY = Priority.NORMAL.name.lower()
 
 Copies = int | Literal["all"]
 """Number of nodes that keep the files of a task."""
-
-
-class CopyOf(msgspec.Struct, frozen=True, gc=False):
-    """Id and name of the task whose files a task copies. `move`: delete them at their first location afterwards.
-    `automatic`: the leader added the copy, and removes it if it is no longer needed."""
-
-    task: str
-    name: str
-    move: bool = False
-    automatic: bool = False
 
 
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
@@ -155,7 +164,6 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     max_attempts: int = 0
     not_before: int = 0
     document: Document | None = None
-    copy_of: CopyOf | None = None
     deliver_to: str | None = None
     copies: Copies | None = None
 
@@ -202,27 +210,68 @@ class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only
 
 
 class FileEntry(msgspec.Struct, frozen=True, gc=False):
-    """A published file: path relative to the node's download folder, length in bytes."""
+    """A finished file: path relative to the download folder, length in bytes."""
 
     path: str
     length: int
 
 
 class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """Files of a completed task. `files` lists at most `MAX_FILES` of them, `file_count` counts all."""
+    """The files that the attempt number `attempt` has downloaded. `files` lists at most `MAX_FILES` of them, with the paths
+    that they have if no disk objects; `file_count` counts all. `manifest`: the id of their full description, which lies in
+    each folder that has a copy."""
 
     total_bytes: int
     file_count: int
     files: tuple[FileEntry, ...] = ()
+    manifest: str = ""
+    attempt: int = 0
 
 
-class Location(msgspec.Struct, frozen=True, gc=False):
-    """A node that has the files of a completed task. `key`: id of the task that brought them there, by which the node lists
-    them. `name`: their file or folder, which differs between nodes if the name was taken."""
+class CopyState(StrEnum):
+    """State of a copy. `DAMAGED`: files are missing or changed. `AWAY`: their disk is not mounted or can't be read."""
 
-    node: str
-    key: str
-    name: str
+    WANTED = "wanted"
+    STORED = "stored"
+    DAMAGED = "damaged"
+    AWAY = "away"
+    DROPPING = "dropping"
+
+
+class CopyJob(IntEnum):
+    """Why a folder has to get the files that it lacks: for `copies`, for a user's copy or move, or for `deliver_to`."""
+
+    NONE = 0
+    RULE = 1
+    USER = 2
+    DELIVERY = 3
+
+
+class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """The files of one task in one download folder, which `Member.folder` identifies.
+
+    `paths`: those that differ from `Result.files`, by file number. `job`: stays set until the files have arrived once.
+    `replaces`: the folder that they leave then. `damage`: why the copy is damaged or away. `error`: why its job or its
+    deletion has failed. `lost_files`: numbers of files that it has lost; if that happens twice to one of them, it is
+    `left_out` of `copies`. `delivered`: the files have arrived for the current `deliver_to`. `surplus`: the copy may be
+    dropped. `verify`: a user wants all its bytes checked. `changed_at`: ms since the epoch.
+    """
+
+    folder: str
+    state: CopyState = CopyState.STORED
+    paths: dict[int, str] | None = None
+    job: CopyJob = CopyJob.NONE
+    replaces: str = ""
+    damage: str = ""
+    error: str = ""
+    lost_files: tuple[int, ...] = ()
+    left_out: bool = False
+    original: bool = False
+    """Whether the files were downloaded into this folder."""
+    delivered: bool = False
+    surplus: bool = False
+    verify: bool = False
+    changed_at: int = 0
 
 
 MAX_FILES = 100
@@ -244,8 +293,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     reported by the origin, 0 and empty if unknown. `connections`: limit per origin, 0 for none. `queue_position`: see
     `queue`, lowest first. `link_revision`: part of the signature of links to its files; raised to revoke them.
 
-    `locations`: see `locations.locations_of`. `delete_on`: the node that downloaded the files, while it has to delete them
-    because they have moved. `source`: the task whose files this one copies over the LAN instead of downloading them.
+    `copies`: where the files are or should be, the best copy first. `delivery_due`: they have yet to reach `deliver_to`.
+    `source`: the task whose file this one copies over the LAN instead of downloading it.
     """
 
     id: str
@@ -269,8 +318,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     failures: tuple[Failure, ...] = ()
     result: Result | None = None
     link_revision: int = 0
-    locations: tuple[Location, ...] = ()
-    delete_on: str = ""
+    copies: tuple[Copy, ...] = ()
+    delivery_due: bool = False
     source: str = ""
     request_hash: int = 0
     """See `Submit`."""
@@ -285,12 +334,22 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def document(self) -> Document | None:
         """The stored document that the task needs, if any."""
-        return self.spec.document or (None if self.state in FINAL else self.linked_document)
+        return self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
 
     @property
     def holder(self) -> str | None:
         """The node from which the assigned node must fetch the partial data first, if any."""
         return self.data_node if self.state in ASSIGNED and self.data_node != self.node else None
+
+    def copy_in(self, folder: str) -> Copy | None:
+        return next((copy for copy in self.copies if copy.folder == folder), None)
+
+    def files_in(self, copy: Copy | None = None) -> tuple[FileEntry, ...]:
+        """Return the files of `result` with the paths that they have in this copy; by default, in the best one."""
+        files, copy = self.result.files if self.result else (), copy or next(iter(self.copies), None)
+        if copy is None or not (paths := copy.paths):
+            return files
+        return tuple(FileEntry(paths.get(number, file.path), file.length) for number, file in enumerate(files, 1))
 
 
 NO_DATA: dict[str, Any] = {"data_node": None, "spare_nodes": ()}
@@ -303,12 +362,9 @@ _PLAIN = re.compile(r"(?:https?|s?ftp)://[A-Za-z0-9.-]+/(?:[A-Za-z0-9_~.,+/-]*/)
 def name_of(task: Task) -> str:
     """Return the display name: the downloaded file or folder, else the requested name, else the name in the first
     link."""
-    if task.result is not None and task.result.files:
-        first = task.result.files[0].path
-        below = first[len(task.spec.dir) :].lstrip("/") if task.spec.dir else first
-        return below.split("/")[0]
-    if task.spec.copy_of is not None:
-        return task.spec.copy_of.name
+    if files := task.files_in():
+        depth = task.spec.dir.count("/") + 1 if task.spec.dir else 0
+        return files[0].path.split("/")[: depth + 1][-1]
     if task.spec.out:
         return task.spec.out
     if task.spec.document is not None:

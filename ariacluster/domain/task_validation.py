@@ -149,8 +149,7 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
     if not _TASK_ID.fullmatch(task_id):
         raise InvalidInput("input.task_id", field="id")
     if spec.document is None:
-        if spec.copy_of is None:
-            _urls(spec.urls)
+        _urls(spec.urls)
     elif spec.document.kind not in ("torrent", "metalink") or not _SHA256.fullmatch(spec.document.digest):
         raise InvalidInput("input.document", field="document")
     if spec.out is not None:
@@ -159,7 +158,7 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
     _options(spec.options)
     _headers(spec.headers)
     if spec.checksum is not None:
-        _checksum(spec.checksum, () if spec.copy_of else spec.urls)
+        _checksum(spec.checksum, spec.urls)
 
 
 def validate_size(spec: TaskSpec) -> None:

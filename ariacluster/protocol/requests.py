@@ -101,7 +101,7 @@ class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of `POST /tasks/bulk`: apply one of `TASK_BULK_ACTIONS` to all matching tasks. An empty filter is
     refused. `dry_run`: only report how many tasks match, and how many bytes `delete` would free. `node`: where to `move`
-    or `copy` them; `changes`: for `edit`."""
+    or `copy` them; finished files leave the node `matching.stored_on`. `changes`: for `edit`."""
 
     action: str
     matching: TaskFilter
@@ -121,9 +121,11 @@ class ShareRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 
 class MoveRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `POST /tasks/{id}/move` and `/tasks/{id}/copy`: name or id of the node."""
+    """Body of `POST /tasks/{id}/move` and `/tasks/{id}/copy`: name or id of the node. `from`: the node that finished files
+    leave when they are moved; by default, their first location."""
 
     node: str
+    source: str | None = msgspec.field(default=None, name="from")
 
 
 class RelinkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -68,7 +68,7 @@ class AttemptResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FileResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A file of a completed task; path relative to the download folder of its node."""
+    """A finished file; path relative to the download folder of the task's first location."""
 
     path: str
     length: int
@@ -82,13 +82,41 @@ class ResultResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that has the files of a task, and the absolute `path` of the file or their folder. `last_seen`: only while it is
-    offline."""
+    """A copy of a task's files: a node that has it, and the absolute `path` of the file or their folder there.
+
+    `state`: `stored`; `dropping` while it is deleted; `damaged` if files are missing or changed; `away` if their disk is not
+    mounted. `reason` explains the last two, and a deletion that fails. `online`: the files can be read now. `last_seen`: only
+    while the node is offline. `surplus`: the files leave this node once it has proof of another copy. `verifying`: all its
+    bytes are to be checked; `verified_bytes` are done.
+    """
 
     node: NamedId
     path: str
     online: bool = True
     last_seen: datetime | None = None
+    state: str = "stored"
+    reason: str = ""
+    reason_code: str = ""
+    surplus: bool = False
+    verifying: bool = False
+    verified_bytes: int = 0
+
+
+class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that is to get a task's files, or those that its copy lacks.
+
+    `state`: `running`; `waiting` for its turn or for a node; or `failed`, after which it is tried again. `reason`: what it
+    waits for, or why it has failed. `reachable`: the node takes files now. `speed` in bytes/s.
+    """
+
+    node: NamedId
+    state: str
+    completed_bytes: int = 0
+    total_bytes: int = 0
+    speed: int = 0
+    reachable: bool = True
+    reason: str = ""
+    reason_code: str = ""
 
 
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,10 +130,10 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
     other host asks for its login, which `trust` allows.
 
-    `locations`: the nodes that have the files; `stored_bytes`: the space that they take on all of them. `delivering`: copies
-    are on their way to nodes that are online. `source`: the task whose files this one copies over the LAN, if the server
-    confirms that they are up to date. `copy_of`: the same for a task that only adds a location to that task, and leaves the
-    list when it is done.
+    `locations`: the copies of its files, once for each node that reaches them, the best first; `stored_bytes`: the space that
+    they take together. `damaged`: copies with missing or changed files. `transfers`: the nodes that are to get the files.
+    `delivering`: files are on their way to a node that is reachable, for a delivery, a copy or a repair. `source`: the task
+    whose file this one copies over the LAN, if the server confirms that it is up to date.
     """
 
     id: str
@@ -143,11 +171,12 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     deliver_to: str | None = None
     copies: Copies | None = None
     locations: list[LocationResource] = []
+    damaged: list[LocationResource] = []
+    transfers: list[TransferResource] = []
     stored_bytes: int = 0
     file_type: str | None = None
     delivering: bool = False
     source: str | None = None
-    copy_of: str | None = None
     needs_link: bool = False
     can_keep: bool = False
     login_host: str | None = None
@@ -166,7 +195,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_settled(self) -> bool:
         """Whether the task is completed and its files are available where they were requested. Otherwise see `reason`."""
-        return not self.delivering and any(location.online for location in self.locations)
+        return (
+            self.status == "completed" and not self.delivering and any(location.online for location in self.locations)
+        )
 
 
 class LiveFile(msgspec.Struct, frozen=True, kw_only=True):

@@ -46,10 +46,9 @@ XML_RPC = "/rpc"
 PEER_JOIN = "/peers/join"
 PEER_NODES = "/peers/nodes"
 PEER_REPORTS = "/peers/reports"
-PEER_PARTIAL = "/peers/partials/{id}"
-PEER_PARTIAL_DATA = "/peers/partials/{id}/data"
-PEER_FILE = "/peers/files/{id}/{index}"
-PEER_FILE_DIGEST = "/peers/files/{id}/{index}/digest"
+PEER_LISTING = "/peers/files/{id}"
+PEER_DATA = "/peers/files/{id}/{index}"
+PEER_DIGESTS = "/peers/files/{id}/{index}/digests"
 PEER_DOCUMENT = "/peers/documents/{digest}"
 
 SERVER_NAME = "ariacluster"
@@ -73,7 +72,7 @@ SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "
 """Sort keys of `TASKS`; a leading `-` reverses the order. `created` is the order of submission, and
 `-active` has running tasks first, then the newest. `node` and `tag` group the tasks, with the running ones first."""
 
-TASK_ACTIONS = ("pause", "resume", "retry", "cancel")
+TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify")
 """Actions without a request body."""
 
 TASK_BULK_ACTIONS = (*TASK_ACTIONS, "remove", "delete", "move", "copy", "edit")
@@ -98,6 +97,3 @@ PEER_KEY = "X-AriaCluster-Peer"
 
 PROBLEM_CODE = "X-AriaCluster-Code"
 """Error code of a refused WebSocket, whose response body clients cannot read."""
-
-BLOCK_DIGEST = "X-AriaCluster-Digest"
-"""`block_digest` of the response body: TCP checksums miss one error in 65,536."""

@@ -35,8 +35,6 @@ from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.state.commands import COMMAND_VERSION
-from ariacluster_node.storage.download_folder import SAVED_FILE
-from ariacluster_node.storage.published_files import FileList, PublishedFiles
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logs, webapp_process
 from ariacluster_node.system.clock import SystemClock
@@ -114,19 +112,14 @@ class Node:
 
     async def _open_download_folder(self) -> None:
         settings = self._settings
-        self._file_list = FileList(settings.data_folder / "files.sqlite")
-        self._cleanup.callback(self._file_list.close)
-        self._storage = LocalDownloadStorage(
-            settings.download_folder, self._node_id, settings.data_folder / SAVED_FILE, self._file_list
-        )
-        self._folder_markers: tuple[str, ...] = ()
+        self._storage = LocalDownloadStorage(settings.download_folder, self._node_id, settings.data_folder, self._name)
+        self._cleanup.callback(self._storage.close)
         if settings.witness:
             return
         # A node whose disk is not mounted starts anyway: it reports the problem and works once the disk is back.
         if (problem := await self._storage.problem()) and not await self._storage.is_missing():
             advice = f"Choose another folder with --dir, or give user {os.getuid()} access to this one (chown)."
             raise StartFailed(f"{problem} {advice}", field="dir")
-        self._folder_markers = await self._storage.markers()
 
     def _open_sockets(self) -> None:
         self._api_sockets = [
@@ -208,7 +201,7 @@ class Node:
             witness=settings.witness,
             command_version=COMMAND_VERSION,
             ui_port=settings.ui_port,
-            folder_markers=self._folder_markers,
+            folder_marker=self._storage.files.folder,
             # A path may have bytes that are not UTF-8, which the log can't store.
             download_folder="" if settings.witness else os.fsencode(settings.download_folder).decode(errors="replace"),
         )
@@ -220,7 +213,7 @@ class Node:
             clock=self._clock,
             downloader=self._downloader,
             storage=self._storage,
-            published_files=PublishedFiles(settings.download_folder, self._node_id, self._file_list),
+            stored_files=self._storage.files,
             data_folder=self._data_folder,
             peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
@@ -236,7 +229,6 @@ class Node:
         self._wiring = Wiring(
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
         )
-        self._cleanup.push_async_callback(self._wiring.copy_downloader.stop)
         self._wiring.replica.knows_time.clear()
         logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
 

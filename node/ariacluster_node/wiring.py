@@ -37,7 +37,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor, NodeStatuses
-from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.peer_client import FilesKind, PeerClient
 from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster_settings import SettingsService
@@ -45,8 +45,9 @@ from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
 from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
-from ariacluster_node.files.copy_scheduler import CopyAudit, CopyScheduler
-from ariacluster_node.files.copy_transfers import CopyDownloader, FileSender
+from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.copy_scheduler import CopyScheduler
+from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.gateway.origin_probe import OriginProbe
@@ -55,7 +56,7 @@ from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
-from ariacluster_node.storage.published_files import PublishedFiles
+from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import Machine
@@ -91,7 +92,7 @@ class Adapters:
     clock: ClusterClock
     downloader: Downloader
     storage: DownloadStorage
-    published_files: PublishedFiles
+    stored_files: StoredFiles
     data_folder: DataFolder
     peer_client: PeerClient
     peer_addresses: PeerAddresses
@@ -131,7 +132,7 @@ class Wiring:
 
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
-        incidents = Incidents(self.replica, self.worker, self.copy_downloader, self.adapters.clock)
+        incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
         return [self.event_hub.run, self.counters.run, incidents.run]
 
     def cluster_services(self) -> list[Service]:
@@ -141,14 +142,13 @@ class Wiring:
             self.voter_changes.run,
             self.task_scheduler.run,
             self.copy_scheduler.run,
-            CopyAudit(self.replica, self.adapters.published_files, self.adapters.storage).run,
             self.lost_node_monitor.run,
             self.heartbeats.run,
             self.documents.run,
             self.usage.run,
             self.notifications.run,
         ]
-        return services if self.settings.witness else [*services, self.worker.run]
+        return services if self.settings.witness else [*services, self.worker.run, self.copy_keeper.run]
 
     def create_app(self, guard: RequestGuard | None = None) -> web.Application:
         """Return the HTTP application with all routes: the API, aria2's RPC, and those for other nodes."""
@@ -156,7 +156,7 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
-        peers.add_routes(app, self.documents, self.handoff_source, self.file_sender)
+        peers.add_routes(app, self.documents, self.transfer_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.documents)
         methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
@@ -170,14 +170,15 @@ class Wiring:
         origin_probe = DecryptingOriginProbe(adapters.origin_probe, self.credentials)
         context = WorkerContext(
             replica=replica,
-            downloader=self.copy_downloader,
+            downloader=adapters.downloader,
             storage=storage,
-            aria2=Aria2State(self.copy_downloader, now, self.credentials, self.documents, local_servers),
+            aria2=Aria2State(adapters.downloader, now, self.credentials, self.documents, local_servers, self.bandwidth),
             staging=StagingIndex(storage, now),
             health=HealthMonitor(storage, adapters.create_machine(self.settings.download_folder), now),
             checks=BackgroundChecks(origin_probe, storage, local_servers),
-            handoffs=HandoffTarget(replica, storage, adapters.peer_client),
+            handoffs=HandoffTarget(replica, storage, adapters.peer_client, self.bandwidth),
             errors=TaskErrors(replica, fails=replica.is_assigned_here),
+            on_staging_deleted=self.copy_keeper.on_staging_deleted,
         )
         return Worker(context, ActionRunner(context, Completion(context)), self.credentials, self.usage, self.me)
 
@@ -230,18 +231,23 @@ class Wiring:
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
-        self.copy_scheduler = CopyScheduler(replica, self.node_status, adapters.peer_client)
-        self.copy_downloader = CopyDownloader(adapters.downloader, replica, adapters.peer_client)
+        self.copy_scheduler = CopyScheduler(replica, self.node_status)
+        self.bandwidth = Bandwidth()
+        self.copy_keeper = CopyKeeper(
+            replica, adapters.stored_files, adapters.peer_client, self.bandwidth, clock, settings.node_timeout
+        )
         self.worker = self.create_worker()
         self.heartbeats = Heartbeats(
             replica,
             self.node_status,
             self.local_node,
             self.worker,
-            self.copy_downloader,
+            adapters.downloader,
             adapters.create_machine(settings.data_folder if settings.witness else settings.download_folder),
             adapters.peer_client,
             clock,
+            self.copy_keeper,
+            self.bandwidth,
         )
 
     def _create_api_services(self) -> None:
@@ -255,7 +261,14 @@ class Wiring:
         self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
         task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
         self.cluster_status = ClusterStatus(
-            replica, node_status, node_actions, local_node, self.cluster_merge, self.discovered, clock
+            replica,
+            node_status,
+            node_actions,
+            local_node,
+            self.cluster_merge,
+            self.discovered,
+            clock,
+            self.copy_scheduler.problems,
         )
         self.services = Services(
             peer_addresses=adapters.peer_addresses,
@@ -274,14 +287,22 @@ class Wiring:
             task_query=task_query,
             submissions=self.submissions,
             bulk_actions=BulkActions(replica, task_query, task_actions, node_actions),
-            live_details=LiveDetails(replica, task_actions, self.copy_downloader, peer_client, self.documents),
+            live_details=LiveDetails(replica, task_actions, adapters.downloader, peer_client, self.documents),
             leadership=LeadershipTransfer(replica, local_node, node_actions, peer_client),
         )
         self.event_hub = EventHub(replica, node_status, local_node, self.cluster_status, task_actions, history)
         self.counters = Counters(replica)
         self.task_files = TaskFiles(
-            replica, self.cluster_status, self.copy_downloader, adapters.published_files, peer_client
+            replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
         )
         self.share_links = ShareLinks(replica, clock, adapters.cluster_key)
-        self.file_sender = FileSender(replica, self.task_files)
+        self.submissions.check_copies = self.task_files.refresh
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
+        sources = {
+            **dict.fromkeys((FilesKind.STORED, FilesKind.SUSPECT, FilesKind.PROVEN), self.copy_keeper.source),
+            FilesKind.RUNNING: self.task_files.running_source,
+            FilesKind.PARTIAL: self.handoff_source.source,
+        }
+        self.transfer_server = TransferServer(
+            replica, self.bandwidth, {} if self.settings.witness else sources, self.copy_keeper.pass_on
+        )

@@ -3,7 +3,7 @@
 import ipaddress
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, closing
 from email.utils import formatdate
 from urllib.parse import quote, urlencode
 
@@ -109,9 +109,11 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
         with closing(content.file):
             return await _send_file(request, content, inline=inline)
 
-    async def relay(node: str) -> web.StreamResponse:
+    async def relay(node: str, is_last: bool) -> web.StreamResponse:
         name = request.app[FILES].name_at(task, node, index)
-        return await _relay(request, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline)
+        return await _relay(
+            request, node, paths.TASK_FILE.format(id=task.id, index=index), name, inline=inline, is_last=is_last
+        )
 
     return await _respond(request, task, send, relay)
 
@@ -139,8 +141,10 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
         headers = {"Content-Length": str(archive.length), **file_headers(archive.name, inline=False)}
         return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
 
-    async def relay(node: str) -> web.StreamResponse:
-        return await _relay(request, node, paths.TASK_ARCHIVE.format(id=task.id), archive_name(task), inline=False)
+    async def relay(node: str, is_last: bool) -> web.StreamResponse:
+        return await _relay(
+            request, node, paths.TASK_ARCHIVE.format(id=task.id), archive_name(task), inline=False, is_last=is_last
+        )
 
     return await _respond(request, task, send, relay)
 
@@ -148,18 +152,17 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
 @routes.operation(
     "post",
     paths.TASK_COPY,
-    "Copy the files of a completed task to another node, as a new task",
+    "Copy the files of a completed task to another node, or repair those that it has",
     resources.TaskResource,
     body=requests.MoveRequest,
     example={"node": "nas"},
-    errors=(Unavailable,),
-    status=201,
+    errors=(Conflict, Unavailable),
 )
 async def copy(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.MoveRequest)
     services = await write_services(request)
     task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
-    return json_response(await services.task_actions.copy(task.id, target), status=201)
+    return json_response(await services.task_actions.copy(task.id, target))
 
 
 @routes.operation(
@@ -217,23 +220,30 @@ async def _respond(
     request: web.Request,
     task: Task,
     send_own: Callable[[], Awaitable[web.StreamResponse]],
-    relay: Callable[[str], Awaitable[web.StreamResponse]],
+    relay: Callable[[str, bool], Awaitable[web.StreamResponse]],
 ) -> web.StreamResponse:
     """Respond from the first node that can read the files: with `send_own`, or with `relay` for another node."""
     me = request.app[SERVICES].replica.node_id
-    *nodes, last = request.app[FILES].nodes_to_ask(task, relayed=is_from_member(request))
+    nodes, errors = request.app[FILES].nodes_to_ask(task, relayed=is_from_member(request)), []
     for node in nodes:
-        with suppress(NotFound, Unavailable):
-            return await (send_own() if node == me else relay(node))
-    return await (send_own() if last == me else relay(last))
+        try:
+            return await (send_own() if node == me else relay(node, node == nodes[-1]))
+        except (NotFound, Conflict, Unavailable) as error:
+            errors.append(error)
+    # While any copy is only out of reach, the file is not lost.
+    raise max(errors, key=lambda error: isinstance(error, Unavailable))
 
 
-async def _relay(request: web.Request, node: str, path: str, name: str, *, inline: bool) -> web.StreamResponse:
+async def _relay(
+    request: web.Request, node: str, path: str, name: str, *, inline: bool, is_last: bool
+) -> web.StreamResponse:
     """Send the bytes of another node as the file `name`, or raise its error."""
     query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
     path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
     with client_limits.relay_of(request):
-        async with request.app[FILES].request_file(node, request.method, path, headers) as peer_response:
+        async with request.app[FILES].request_file(
+            node, request.method, path, headers, is_last=is_last
+        ) as peer_response:
             if peer_response.status >= 400 and peer_response.status != 416:
                 raise await _read_error(peer_response)
             headers = relayed_file_headers(peer_response.status, peer_response.headers, name, inline=inline)

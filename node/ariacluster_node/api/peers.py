@@ -1,9 +1,8 @@
-"""Requests between nodes: join, known nodes, status reports, uploaded documents, partial downloads and copies.
+"""Requests between nodes: join, known nodes, status reports, uploaded documents, and transfers of files.
 
 All but the first two require the cluster key; a node that wants to join doesn't have it yet.
 """
 
-import asyncio
 import hmac
 from contextlib import suppress
 
@@ -14,17 +13,16 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.client_limits import abort_connection, messages
+from ariacluster_node.api.client_limits import messages
 from ariacluster_node.api.request_parsing import parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
-from ariacluster_node.cluster.peer_client import FileRange
-from ariacluster_node.files.copy_transfers import FileSender
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
+from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
-from ariacluster_node.worker.handoff import HandoffSource
 from ariacluster_node.worker.heartbeats import LeaderStream
 
 log = structlog.get_logger()
@@ -37,16 +35,12 @@ HEARTBEAT_S = 3.0
 CLOSE_TIMEOUT_S = 0.5
 """Time to wait for the other node to close its side."""
 
-SEND_TIMEOUT_S = 60.0
-"""Time limit for sending one block of a partial download, which stays in memory until then."""
-
 DOCUMENTS = web.AppKey("documents", Documents)
-HANDOFF_SOURCE = web.AppKey("handoff_source", HandoffSource)
-FILE_SENDER = web.AppKey("file_sender", FileSender)
+TRANSFERS = web.AppKey("transfers", TransferServer)
 
 
-def add_routes(app: web.Application, documents: Documents, handoff_source: HandoffSource, sender: FileSender) -> None:
-    app[DOCUMENTS], app[HANDOFF_SOURCE], app[FILE_SENDER] = documents, handoff_source, sender
+def add_routes(app: web.Application, documents: Documents, transfers: TransferServer) -> None:
+    app[DOCUMENTS], app[TRANSFERS] = documents, transfers
     app.add_routes(routes)
 
 
@@ -127,57 +121,38 @@ async def send_document(request: web.Request) -> web.Response:
     return web.Response(body=data, content_type="application/octet-stream")
 
 
-@routes.get(paths.PEER_PARTIAL)
-async def describe_partial(request: web.Request) -> web.Response:
-    require_member(request)
-    partial = await request.app[HANDOFF_SOURCE].describe_partial(
-        request.match_info["id"], _parse_int(request, "attempt")
+@routes.get(paths.PEER_LISTING)
+async def send_listing(request: web.Request) -> web.Response:
+    listing = await request.app[TRANSFERS].listing(_parse_ref(request))
+    return web.Response(body=peer_messages.encode(listing), content_type="application/msgpack")
+
+
+@routes.get(paths.PEER_DATA)
+async def send_data(request: web.Request) -> web.Response:
+    ref = _parse_ref(request)
+    data = await request.app[TRANSFERS].read(
+        ref, *(_parse_int(request, name) for name in ("index", "offset", "length"))
     )
-    return web.Response(body=peer_messages.encode(partial), content_type="application/msgpack")
-
-
-@routes.get(paths.PEER_PARTIAL_DATA)
-async def read_partial(request: web.Request) -> web.StreamResponse:
-    require_member(request)
-    source = request.app[HANDOFF_SOURCE]
-    async with source.readers:
-        data = await source.read(
-            request.match_info["id"],
-            _parse_int(request, "attempt"),
-            request.query.get("path", ""),
-            _parse_int(request, "offset"),
-            _parse_int(request, "length"),
-        )
-        response = web.StreamResponse(
-            headers={paths.BLOCK_DIGEST: await asyncio.to_thread(peer_messages.block_digest, data)}
-        )
-        response.content_type = "application/octet-stream"
-        response.content_length = len(data)
-        await response.prepare(request)
-        try:
-            async with asyncio.timeout(SEND_TIMEOUT_S):
-                await response.write(data)
-                await response.write_eof()
-        except (TimeoutError, ConnectionError):
-            abort_connection(request)  # the rest of the block must not follow later
-    return response
-
-
-@routes.get(paths.PEER_FILE)
-async def read_file(request: web.Request) -> web.Response:
-    require_member(request)
-    data = await request.app[FILE_SENDER].read(_parse_range(request))
     return web.Response(body=data, content_type="application/octet-stream")
 
 
-@routes.get(paths.PEER_FILE_DIGEST)
-async def file_digest(request: web.Request) -> web.Response:
+@routes.get(paths.PEER_DIGESTS)
+async def send_digests(request: web.Request) -> web.Response:
+    ref = _parse_ref(request)
+    digests = await request.app[TRANSFERS].digests(ref, _parse_int(request, "index"), _parse_int(request, "first"))
+    return web.Response(body=digests, content_type="application/octet-stream")
+
+
+def _parse_ref(request: web.Request) -> FilesRef:
+    """Return the files that a member asks for."""
     require_member(request)
-    return json_response(await request.app[FILE_SENDER].digest(_parse_range(request)))
-
-
-def _parse_range(request: web.Request) -> FileRange:
-    return FileRange(request.match_info["id"], *(_parse_int(request, name) for name in ("index", "offset", "length")))
+    if (kind := request.query.get("kind")) not in list(FilesKind):
+        raise InvalidInput("peer.kind", field="kind")
+    return FilesRef(
+        request.match_info["id"],
+        FilesKind(kind or ""),
+        *(request.query.get(name, "") for name in ("version", "folder")),
+    )
 
 
 def _parse_int(request: web.Request, name: str) -> int:

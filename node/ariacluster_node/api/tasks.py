@@ -277,7 +277,8 @@ async def move(request: web.Request) -> web.Response:
     services = await write_services(request)
     await services.heartbeats.refresh()
     task, target = services.task_actions.find(request.match_info["id"]), services.node_actions.named(body.node)
-    return json_response(await services.task_actions.move(task.id, target))
+    source = services.node_actions.named(body.source) if body.source else None
+    return json_response(await services.task_actions.move(task.id, target, source))
 
 
 @routes.operation(

@@ -18,7 +18,7 @@ from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
-from ariacluster_node.aria2.linked_documents import Fault, check_completed, continue_magnet, fault_of_empty
+from ariacluster_node.aria2.linked_documents import Fault, Finished, check_completed, continue_magnet, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
@@ -35,6 +35,7 @@ from ariacluster_node.state.retry import (
     UNKNOWN_ERROR,
     WRONG_CHECKSUM,
 )
+from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.safe_paths import accepts_file
 from ariacluster_node.system.clock import Clock, SystemClock
 from ariacluster_node.system.concurrency import Throttle
@@ -81,6 +82,7 @@ class _Running:
     gateway: GatewayDownload
     split: frozenset[str] = frozenset()
     is_verified: bool = False
+    files: tuple[StagedFile, ...] = ()
 
 
 class Aria2Downloader:
@@ -399,7 +401,7 @@ class Aria2Downloader:
         if job.connections:  # the server has a limit, and aria2 may use all of this task's share
             steering.spare_connections = 0
         document = job.document if job.depth and not job.is_magnet else None
-        download = replace(download, extra_bytes=steering.extra_bytes, document=document)
+        download = replace(download, extra_bytes=steering.extra_bytes, document=document, files=running.files)
         if job.document is None and gateway.files:
             file = gateway.files[0]
             name = file.final_name or (unusable_name(job) if gateway.ftp_links else "")
@@ -448,8 +450,11 @@ class Aria2Downloader:
             }
             results = await asyncio.to_thread(check_completed, jobs, selected)
             for running, result in zip(ended, results, strict=True):
-                gid, running.is_verified = running.job.gid, result is None
-                if isinstance(result, Aria2Job):
+                gid, running.is_verified = running.job.gid, isinstance(result, Finished)
+                if isinstance(result, Finished):
+                    running.files = result.files
+                    downloads[gid] = replace(downloads[gid], files=result.files)
+                elif isinstance(result, Aria2Job):
                     downloads[gid] = await self._continue_as(result, downloads[gid])
                 elif isinstance(result, Fault):
                     downloads[gid] = replace(

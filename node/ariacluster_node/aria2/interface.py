@@ -10,6 +10,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FailureKind
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
+from ariacluster_node.storage.interface import StagedFile
 
 
 class Download(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,12 +42,14 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
     document: DocumentFile | None = None
     """The torrent or Metalink that its link has just led to."""
+    files: tuple[StagedFile, ...] = ()
+    """Once it is complete: all files that it has produced, and no others."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
     """A download for aria2. `folder` exists and belongs to this job alone. `options`: validated aria2 options. `connections`:
     limit per origin, 0 for the limit in the options. `document`: the torrent or Metalink to download instead of `urls`.
-    `source`: the task whose files to copy from other nodes instead. `size`: bytes that an earlier attempt has seen, or 0."""
+    `size`: bytes that an earlier attempt has seen, or 0."""
 
     gid: str
     urls: tuple[str, ...]
@@ -57,7 +60,6 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     headers: tuple[str, ...] = ()
     checksum: str | None = None
     connections: int = 0
-    source: str = ""
     size: int = 0
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""

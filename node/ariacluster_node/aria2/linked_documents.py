@@ -30,7 +30,8 @@ from ariacluster_node.aria2.status import Entry
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
 from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
-from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
+from ariacluster_node.storage.interface import StagedFile
+from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS, finished_files
 from ariacluster_node.storage.safe_paths import list_tree
 
 log = structlog.get_logger()
@@ -76,15 +77,23 @@ class Fault(NamedTuple):
     reason: str
 
 
-def check_completed(jobs: Sequence[Aria2Job], selected: Mapping[str, Container[Path]]) -> list[Fault | Aria2Job | None]:
-    """Return for each job its fault, the job that continues it, or None if it is really complete. Blocking.
+class Finished(NamedTuple):
+    """The files of a download that is really complete."""
+
+    files: tuple[StagedFile, ...]
+
+
+def check_completed(
+    jobs: Sequence[Aria2Job], selected: Mapping[str, Container[Path]]
+) -> list[Fault | Aria2Job | Finished]:
+    """Return for each job its fault, the job that continues it, or its files if it is really complete. Blocking.
 
     `selected`: by GID, the files that aria2 has downloaded for a Metalink.
     """
-    results: list[Fault | Aria2Job | None] = []
+    results: list[Fault | Aria2Job | Finished] = []
     for job in jobs:
         try:
-            results.append(_check(job, selected.get(job.gid)))
+            results.append(_check(job, selected.get(job.gid)) or Finished(finished_files(job.folder)))
         except Exception as error:
             log.exception("download not checked", task=job.gid)
             results.append(Fault(IO_ERROR, explain(error)))

@@ -4,6 +4,7 @@ import asyncio
 import io
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from enum import StrEnum
 from typing import NamedTuple, Protocol, TypeVar
 from urllib.parse import quote, unquote
 
@@ -28,19 +29,18 @@ from ariacluster.protocol.problems import error_of
 from ariacluster.protocol.requests import TransferRequest
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_messages import (
+    MAX_LISTING,
     MAX_OVERVIEW,
-    MAX_PARTIAL,
     MAX_REPORT,
     STREAM_REFUSED,
     Overview,
     ReportFrame,
-    block_digest,
+    decode_listing,
     decode_overview,
-    decode_partial,
     encode,
     peer_token,
 )
-from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.storage.interface import DIGEST_BYTES, Listing
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
 
@@ -63,7 +63,7 @@ DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
 """Long enough for 15 MiB over slow Wi-Fi."""
 
 DESCRIBE_TIMEOUT = aiohttp.ClientTimeout(total=900.0, sock_connect=3.0)
-"""The other node finds the holes of every file before it answers: minutes for a huge torrent on a slow disk."""
+"""For a hand-off or a proof, the other node reads its files before it answers: minutes for a huge torrent on a slow disk."""
 
 BLOCK_TIMEOUT = aiohttp.ClientTimeout(total=60.0, sock_connect=3.0, sock_read=20.0)
 """A block takes long over a slow uplink; a dead node does not even accept the connection."""
@@ -88,13 +88,29 @@ _NETWORK_ERRORS = (aiohttp.ClientError, TimeoutError, OSError, ValueError)
 """`ValueError`: the address or path is one that this node must not send a request to."""
 
 
-class FileRange(NamedTuple):
-    """Bytes of a task's file. `file`: its number, from 1."""
+class FilesKind(StrEnum):
+    """Which files of a task another node is asked for."""
+
+    STORED = "stored"
+    SUSPECT = "suspect"
+    """The same, but each block is checked before it is sent."""
+    PROVEN = "proven"
+    """The same, but the node hashes and checks the whole copy first."""
+    ARRIVING = "arriving"
+    """Those that it is getting itself."""
+    RUNNING = "running"
+    PARTIAL = "partial"
+    """The partial download that an attempt on the asking node continues."""
+
+
+class FilesRef(NamedTuple):
+    """Files on another node. `version`: the id of their manifest, or the number of the attempt. `folder`: the one that must
+    have them for a proof."""
 
     task_id: str
-    file: int
-    offset: int
-    length: int
+    kind: FilesKind
+    version: str
+    folder: str = ""
 
 
 class ReportStream(Protocol):
@@ -160,11 +176,15 @@ class PeerClient(Protocol):
     ) -> AbstractAsyncContextManager[PeerResponse]:
         """Send a request for a file of any size. `path` includes the query. The response may be an error."""
 
-    async def read_file(self, api_address: str, part: FileRange) -> bytes:
-        """Read the first bytes of the range, at least one. `Conflict` if the file has changed since its download."""
+    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+        """List files for a transfer. Raises `NotReady` while that node has not applied the attempt yet, or its aria2c still
+        writes to a partial download: ask again. `NotFound` if it has no such files."""
 
-    async def file_digest(self, api_address: str, part: FileRange) -> str:
-        """Return the SHA-256 of the range in hex. `NotReady` until the download is completed."""
+    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        """See `Source.read`. Errors as `fetch_listing`; `Conflict` if the file has changed since its download."""
+
+    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
+        """See `Source.digests`. Errors as `read_data`."""
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
@@ -174,18 +194,6 @@ class PeerClient(Protocol):
 
     async def fetch_document(self, api_address: str, digest: str) -> bytes:
         """Fetch an uploaded document. `NotFound` if the node does not have it."""
-
-    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
-        """List the files of a partial download that attempt number `attempt`, on this node, continues.
-
-        Raises `NotReady` while the other node's aria2c still writes, or while that node has not applied the attempt yet:
-        ask again. `NotFound` if there is nothing to resume.
-        """
-
-    async def read_partial(
-        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
-    ) -> bytes:
-        """Read `length` bytes of `file`, verified with the digest of the block. Errors as `describe_partial`."""
 
 
 class _Response(aiohttp.ClientResponse):
@@ -283,19 +291,41 @@ class HttpPeerClient:
         async with response:
             yield PeerResponse(response, api_address)
 
-    async def read_file(self, api_address: str, part: FileRange) -> bytes:
-        if not (data := await self._get_range(api_address, routes.PEER_FILE, part, part.length)):
-            raise Unavailable("peer.empty_block", address=api_address)
-        return data
+    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+        timeout = DESCRIBE_TIMEOUT if ref.kind in (FilesKind.PARTIAL, FilesKind.PROVEN) else BLOCK_TIMEOUT
+        body = await self._get_files(api_address, routes.PEER_LISTING, ref, MAX_LISTING, timeout)
+        try:
+            return await asyncio.to_thread(decode_listing, body)
+        except AriaClusterError as error:
+            raise Unavailable("peer.invalid_response", address=api_address, error=error.message) from None
 
-    async def file_digest(self, api_address: str, part: FileRange) -> str:
-        body = await self._get_range(api_address, routes.PEER_FILE_DIGEST, part, MAX_ERROR_BYTES)
-        return _decode(body, str, api_address)
+    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        return await self._get_files(
+            api_address, routes.PEER_DATA, ref, length, index=number, offset=offset, length=length
+        )
 
-    async def _get_range(self, api_address: str, route: str, part: FileRange, max_bytes: int) -> bytes:
-        path = route.format(id=part.task_id, index=part.file)
-        query = {"offset": str(part.offset), "length": str(part.length)}
-        reply = await self._request("GET", api_address, path, query=query, timeout=BLOCK_TIMEOUT, max_bytes=max_bytes)
+    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
+        digests = await self._get_files(api_address, routes.PEER_DIGESTS, ref, MAX_LISTING, index=number, first=first)
+        if len(digests) % DIGEST_BYTES:
+            raise Unavailable("peer.wrong_length", address=api_address)
+        return digests
+
+    async def _get_files(
+        self,
+        api_address: str,
+        route: str,
+        ref: FilesRef,
+        max_bytes: int,
+        timeout: aiohttp.ClientTimeout = BLOCK_TIMEOUT,
+        **numbers: int,
+    ) -> bytes:
+        path = route.format(id=ref.task_id, index=numbers.pop("index", 0))
+        query = {"kind": ref.kind.value, "version": ref.version, "folder": ref.folder} | {
+            name: str(n) for name, n in numbers.items()
+        }
+        reply = await self._request("GET", api_address, path, query=query, timeout=timeout, max_bytes=max_bytes)
+        if not 0 < len(reply.body) <= max_bytes:
+            raise Unavailable("peer.wrong_length", address=api_address)
         return reply.body
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
@@ -311,36 +341,6 @@ class HttpPeerClient:
         if len(reply.body) > MAX_DOCUMENT:
             raise Unavailable("peer.large_document", address=api_address, most=MAX_DOCUMENT)
         return reply.body
-
-    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
-        reply = await self._request(
-            "GET",
-            api_address,
-            routes.PEER_PARTIAL.format(id=task_id),
-            query={"attempt": str(attempt)},
-            timeout=DESCRIBE_TIMEOUT,
-            max_bytes=MAX_PARTIAL,
-        )
-        try:
-            return await asyncio.to_thread(decode_partial, reply.body)
-        except AriaClusterError as error:
-            raise Unavailable("peer.invalid_response", address=api_address, error=error.message) from None
-
-    async def read_partial(
-        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
-    ) -> bytes:
-        reply = await self._request(
-            "GET",
-            api_address,
-            routes.PEER_PARTIAL_DATA.format(id=task_id),
-            query={"attempt": str(attempt), "path": file.path, "offset": str(offset), "length": str(length)},
-            timeout=BLOCK_TIMEOUT,
-            max_bytes=length,
-        )
-        data, digest = reply.body, reply.headers.get(routes.BLOCK_DIGEST, "")
-        if len(data) != length or await asyncio.to_thread(block_digest, data) != digest:
-            raise Unavailable("peer.damaged_block", path=file.path, address=api_address)
-        return data
 
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["HttpReportStream"]:

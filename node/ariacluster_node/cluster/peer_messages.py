@@ -1,7 +1,6 @@
 """The format of what nodes send each other outside the log.
 
-Status reports, the leader's overview and the file list of a partial download are MessagePack. A token authenticates each
-request, and a digest protects each block of a partial download.
+Status reports, the leader's overview and the listing of a transfer are MessagePack. A token authenticates each request.
 """
 
 import hashlib
@@ -11,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster_node.storage.interface import Partial
+from ariacluster_node.storage.interface import Listing
 from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
@@ -22,8 +21,8 @@ MAX_REPORT = 4 * 1024 * 1024
 MAX_OVERVIEW = 16 * 1024 * 1024
 """Bytes of an overview; far more than 64 busy nodes need."""
 
-MAX_PARTIAL = 16 * 1024 * 1024
-"""Bytes of a `Partial`; enough for a torrent of 10,000 files with a hundred holes each."""
+MAX_LISTING = 64 * 1024 * 1024
+"""Bytes of a `Listing`; enough for 300,000 files, or for the digests of 8 TB."""
 
 STREAM_REFUSED = 4000
 """WebSocket close code (RFC 6455, section 7.4.2) when the leader closes a stream; the close reason is an error code."""
@@ -54,10 +53,10 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
 _encoder = msgspec.msgpack.Encoder()
 _report_decoder = msgspec.msgpack.Decoder(ReportFrame)
 _overview_decoder = msgspec.msgpack.Decoder(Overview)
-_partial_decoder = msgspec.msgpack.Decoder(Partial)
+_listing_decoder = msgspec.msgpack.Decoder(Listing)
 
 
-def encode(message: ReportFrame | Overview | Partial) -> bytes:
+def encode(message: ReportFrame | Overview | Listing) -> bytes:
     return _encoder.encode(message)
 
 
@@ -69,8 +68,8 @@ def decode_overview(data: bytes) -> Overview:
     return _decode(_overview_decoder, data)
 
 
-def decode_partial(data: bytes) -> Partial:
-    return _decode(_partial_decoder, data)
+def decode_listing(data: bytes) -> Listing:
+    return _decode(_listing_decoder, data)
 
 
 def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message:
@@ -87,8 +86,3 @@ def peer_token(key: bytes, address: str) -> str:
     host, _, port = address.rpartition(":")
     host = host.strip("[]").partition("%")[0].removeprefix("::ffff:")
     return hmac.new(key, f"ariacluster peer {host} {port}".encode(), hashlib.sha256).hexdigest()
-
-
-def block_digest(data: bytes) -> str:
-    """Return 16 bytes of BLAKE2b in hex. Takes a few ms per MB: do not call it on the event loop."""
-    return hashlib.blake2b(data, digest_size=16).hexdigest()

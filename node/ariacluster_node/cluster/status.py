@@ -1,6 +1,7 @@
 """Describe the nodes and the cluster, with its problems, for `/status`, `/nodes` and `/cluster`."""
 
 from collections import defaultdict
+from collections.abc import Callable
 
 from ariacluster.domain.errors import NotReady
 from ariacluster.domain.speed_limit import current_limit, is_slow
@@ -81,7 +82,9 @@ class ClusterStatus:
         cluster_merge: ClusterMerge,
         discovered: DiscoveredNodes,
         clock: ClusterClock,
+        copy_problems: Callable[[], list[str]] = list,
     ) -> None:
+        self._copy_problems = copy_problems
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
         self._node_status = node_status
@@ -106,7 +109,7 @@ class ClusterStatus:
         state = self._replica.state
         nodes = self.nodes()
         online = [node for node in nodes if node.status != "offline"]
-        problems = [*self._cluster_problems(), *self._node_problems(online), *self._holds()]
+        problems = [*self._cluster_problems(), *self._node_problems(online), *self._copy_problems(), *self._holds()]
         slots = sum(node.total_slots for node in online)
         used = sum(min(node.used_slots, node.total_slots) for node in online)
         minute = week_minute(self._clock.now(), state.settings.time_zone)
@@ -191,6 +194,10 @@ class ClusterStatus:
             message("cluster.node_problem", node=node.name, problem=node.problem_code or node.problem)
             for node in online
             if node.problem
+        ]
+        reports = ((node.name, self._node_status.view(node.id).report) for node in online)
+        problems += [
+            message("copy.undeleted", node=name, error=one.undeleted) for name, one in reports if one and one.undeleted
         ]
         min_free = self._replica.state.settings.min_free
         problems += [

@@ -303,7 +303,7 @@ def _inspect_downloads(path: Path, data: Path) -> DownloadFolder:
             staging = (path / STAGING).lstat()
             same_disk = stat.S_ISDIR(staging.st_mode) and staging.st_dev == path.stat().st_dev
             abandoned = tuple(sorted(node.name for node in (path / STAGING).iterdir() if _is_abandoned(node)))
-    marker = Marker(path.absolute(), path.absolute() / STAGING, data / SAVED_FILE)
+    marker = Marker(path.absolute(), data / SAVED_FILE)
     replaced = ""
     with contextlib.suppress(OSError):  # not readable for this user: `folder.error` has the reason
         replaced = marker.problem()

@@ -384,8 +384,9 @@ class EventHub:
         if self._node_status.progress(task.node, task_id) != sent.progress:
             return True
         # The reasons shown for these tasks also depend on other tasks and on the nodes.
-        may_change = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.COMPLETED) or bool(task.source)
-        return may_change and self._tick % REASON_TICKS == 0
+        may_change = task.state in (TaskState.PENDING, TaskState.QUEUED) or bool(task.source or task.copies)
+        is_moving = task.delivery_due or any(copy.job or copy.verify for copy in task.copies)
+        return is_moving or (may_change and self._tick % REASON_TICKS == 0)
 
     def _refresh_tasks(self, ids: Iterable[str], updates: dict[str, bytes], gone: set[str]) -> None:
         tasks = []

@@ -1,9 +1,11 @@
-"""Finished files across the cluster: serve and share them, and copy them to where `deliver_to` and `copies` say.
+"""Finished files across the cluster: serve and share them, and keep them where `deliver_to` and `copies` say.
 
-Entry point: `task_files.py` finds a task's files; `copy_scheduler.py` starts copies on the leader.
+Entry point: `task_files.py` finds a task's files. `copy_scheduler.py` runs the plan of `copy_placement.py` on the leader, and
+`copy_keeper.py` makes each download folder match the table.
 
 Invariants:
-- A copy is a task until it is completed; then it becomes a location of the original. Its node still lists and deletes the
-  files by the ID of the copy.
-- All bytes of a copy are compared with the completed download before they count.
+- A folder has at most one copy of a task. A job is done once; only `copies` is a standing rule.
+- All bytes of a copy are compared with the digests of the download before they count.
+- Files are deleted only for a tombstone, or with fresh proof that another copy has the same bytes.
+- A failure belongs to one copy: it is shown, retried for ever, and holds no slot.
 """

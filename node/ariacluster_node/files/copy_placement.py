@@ -1,125 +1,106 @@
-"""Where finished files should end up: compare `deliver_to` and `copies` of a task with the nodes that have its files.
+"""Where finished files should end up: compare `deliver_to` and `copies` of a task with the folders that have its files."""
 
-A missing copy becomes a task of its own, so it waits for space and slots and shows its progress like every download. When it
-is completed, it leaves the list and becomes a location of the original (see `file_commands`).
-"""
+from collections.abc import Mapping
 
-from collections.abc import Collection, Iterable, Mapping
-from typing import NamedTuple
-
-from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyOf, Task, TaskSpec, TaskState, name_of
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState
 from ariacluster.domain.task_validation import is_document
-from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
-from ariacluster_node.state.commands import DropLocation, Remove
-from ariacluster_node.state.delivery_rules import ALL, targets
-from ariacluster_node.state.file_locations import holders_of, size_of, sources_of
+from ariacluster_node.state.cluster_state import INACTIVE
+from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, WantCopy
+from ariacluster_node.state.delivery_rules import ALL
+from ariacluster_node.state.file_locations import (
+    Folders,
+    copies_with_files,
+    is_delivered,
+    readers_of,
+    size_of,
+    target_folders,
+)
 
 MIN_FOLLOWED_BYTES = 8_000_000
-"""Larger files are copied while they still download. The copy of a smaller one would mostly wait, and block a slot."""
+"""Larger files are copied while they still download. A smaller one is there before that pays."""
+
+SOURCE_ERROR = "copy.source_error"
+"""The message around an error of the sender, which another receiver would get, too."""
 
 
-class Plan(NamedTuple):
-    """The next steps for one task: the nodes that need a copy, and the commands that remove what is no longer needed."""
+def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand]:
+    """Return the next commands for one task. `free`: bytes of disk space by id of the folders whose nodes report no problem.
 
-    copy_to: list[Member]
-    cleanup: list[Remove | DropLocation]
-
-
-def copy_spec(task: Task, node: str, *, move: bool = False, automatic: bool = False) -> TaskSpec:
-    """Return the task that copies the files of `task` to the node with this id."""
-    return TaskSpec(
-        urls=(f"urn:ariacluster:task:{task.id}",),
-        dir=task.spec.dir,
-        checksum=task.spec.checksum,
-        priority=task.spec.priority,
-        node=node,
-        copy_of=CopyOf(task.id, name_of(task), move, automatic),
-    )
-
-
-def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
-    """Return the bytes of disk space by id of the nodes that take tasks now."""
-    return {one.id: max(0, one.free) for one in candidates if not (one.unavailable_reason or one.view.member.witness)}
-
-
-def is_in_progress(state: ClusterState, task: Task, candidates: Iterable[Candidate]) -> bool:
-    """Return whether the locations of a task are about to change without user action."""
-    copies = state.copies_of(task.id)
-    if not copies and task.id not in state.deliveries:
-        return False
-    free = free_space(candidates)
-    copy_to, cleanup = plan(state, task, free)
-    active = [copy.spec.node for copy in copies if copy.state not in (*INACTIVE, TaskState.PAUSED)]
-    return bool(cleanup) or any(node in free for node in (*active, *(member.id for member in copy_to)))
-
-
-def plan(state: ClusterState, task: Task, free: Mapping[str, int]) -> Plan:
-    """Decide the next steps. `free`: see `free_space`.
-
-    A lost node does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
+    A lost folder does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
     """
-    copies = state.copies_of(task.id)
-    follows = task.size >= MIN_FOLLOWED_BYTES and copies_while_downloading(task.spec)
-    sources = sources_of(task, state.members) if task.state is TaskState.COMPLETED or follows else []
-    if not sources:
-        return Plan([], [Remove(copy.id) for copy in copies])
-    named = targets(ALL if task.spec.copies == ALL else task.spec.deliver_to, state.members.values())
-    count = max(1, task.spec.copies) if isinstance(task.spec.copies, int) else 1
-    live = _one_per_folder(member for member in sources if not member.lost_since)
+    if task.state is TaskState.DELIVERING and not copies_with_files(task, folders):
+        return [LoseFiles(task.id)]
+    is_delivering = task.delivery_due or task.result is None
+    named = target_folders(task, folders) if is_delivering else []
+    stored = stored_folders(task, folders)
 
-    cleanup: list[Remove | DropLocation] = []
-    occupied, expected = list(sources), list(live)
-    for copy in copies:
-        target = state.members.get(copy.spec.node or "")
-        automatic = copy.spec.copy_of is not None and copy.spec.copy_of.automatic
-        if target is None or _is_among(target, sources) or (automatic and target not in named and len(live) >= count):
-            cleanup.append(Remove(copy.id))
-            continue
-        occupied.append(target)
-        if copy.state not in INACTIVE and not target.lost_since:
-            expected.append(target)
+    def is_needed(copy: Copy) -> bool:
+        if task.state in INACTIVE or copy.folder not in folders:
+            return False
+        if copy.job is CopyJob.RULE:
+            return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)
+        return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
 
-    def without_files(members: Iterable[Member]) -> list[Member]:
-        by_space = sorted(members, key=lambda member: (-free.get(member.id, -1), member.id))
-        return _one_per_folder(member for member in by_space if not _is_among(member, occupied))
-
-    copy_to = without_files(named)
-    occupied += copy_to
-    missing = count - len(expected) - sum(not member.lost_since for member in copy_to)
-    if live and missing > 0:
-        with_room = (member for member in state.members.values() if free.get(member.id, -1) >= size_of(task))
-        copy_to += without_files(with_room)[:missing]
-    return Plan(copy_to, cleanup + _leave_first_node(state, task, named, count, free))
+    if canceled := [CancelCopy(task.id, one.folder, one.job) for one in task.copies if one.job and not is_needed(one)]:
+        return [*canceled]
+    follows = task.state is TaskState.DOWNLOADING and task.size >= MIN_FOLLOWED_BYTES and is_followed(task.spec)
+    if task.state in INACTIVE or not (task.result or follows):
+        return []
+    served = {copy.folder for copy in task.copies if copy.delivered or copy.job is CopyJob.DELIVERY}
+    if unserved := [folder for folder in named if folder not in served and (task.result or folder not in stored)]:
+        return [WantCopy(task.id, folder, CopyJob.DELIVERY) for folder in unserved]
+    if task.delivery_due and is_delivered(task, folders):
+        return [FinishDelivery(task.id)]
+    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored)]
 
 
-def _leave_first_node(
-    state: ClusterState, task: Task, named: Collection[Member], count: int, online: Collection[str]
-) -> list[DropLocation]:
-    """Delete the files on the node that downloaded them, once all `named` nodes and at least `count` others have them."""
-    holders = holders_of(task, state.members).values()
-    first = [member for member, location in holders if location.key == task.id]
-    others = _one_per_folder(member for member, _ in holders if member.id in online and not _is_among(member, first))
-    if first and named and len(others) >= count and all(_is_among(member, others) for member in named):
-        return [DropLocation(task.id, task.id, delete=True)]
-    return []
+def stored_folders(task: Task, folders: Folders) -> set[str]:
+    """Return the folders that count for `copies`."""
+    if task.result is None:
+        return {member.folder for member in readers_of(task, folders)}
+    stored = (copy.folder for copy in task.copies if copy.state is CopyState.STORED)
+    return {folder for folder in stored if folder in folders and not folders[folder].is_lost}
 
 
-def copies_while_downloading(spec: TaskSpec) -> bool:
+def _for_rule(task: Task, folders: Folders, free: Mapping[str, int], stored: set[str]) -> list[str]:
+    """Return the folders that get the copies which `copies` still lacks: first those that only need a repair."""
+    damaged = {copy.folder for copy in task.copies if copy.state is CopyState.DAMAGED}
+    may_add_up = len(damaged) > 1 and task.result is not None and task.result.file_count > 1
+    if not task.spec.copies or not (stored or may_add_up):
+        return []
+    busy = {copy.folder for copy in task.copies if copy.job or copy.left_out or copy.state is not CopyState.DAMAGED}
+    candidates = [folder for folder in folders if folder not in busy | stored and (stored or folder in damaged)]
+    if task.spec.copies == ALL:
+        return candidates
+    expected = stored | _coming(task, folders)
+    candidates = [
+        folder
+        for folder in candidates
+        if folders[folder].takes_files and free.get(folder, -1) >= (0 if folder in damaged else size_of(task))
+    ]
+    candidates.sort(key=lambda folder: (folder not in damaged, -free[folder], folder))
+    return candidates[: max(0, int(task.spec.copies) - len(expected))]
+
+
+def _coming(task: Task, folders: Folders) -> set[str]:
+    """Return the folders that are getting the files, as far as it is up to them."""
+    healthy = (
+        copy.folder for copy in task.copies if copy.job and (not copy.error or copy.error.startswith(SOURCE_ERROR))
+    )
+    return {folder for folder in healthy if folder in folders and folders[folder].takes_files}
+
+
+def lacks_copies(task: Task, folders: Folders) -> bool:
+    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders."""
+    if task.result is None or not task.spec.copies or task.state in INACTIVE:
+        return False
+    stored = stored_folders(task, folders)
+    required = sum(not folder.is_lost for folder in folders.values()) if task.spec.copies == ALL else task.spec.copies
+    return not stored or len(stored | _coming(task, folders)) < int(required)
+
+
+def is_followed(spec: TaskSpec) -> bool:
     """Return whether copies start before the download is complete. That saves time if several nodes want the file, but not
     with a torrent, whose pieces arrive in any order."""
     several = spec.copies not in (None, 1, 2) or spec.deliver_to == ALL or "=" in (spec.deliver_to or "")
     return several and not any(map(is_document, spec.urls))
-
-
-def _is_among(member: Member, others: Collection[Member]) -> bool:
-    return any(member.shares_folder(other) for other in others)
-
-
-def _one_per_folder(members: Iterable[Member]) -> list[Member]:
-    chosen: list[Member] = []
-    for member in members:
-        if not _is_among(member, chosen):
-            chosen.append(member)
-    return chosen

@@ -8,9 +8,7 @@ from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.published_files import BLOCK_BYTES, LocalFile
-
-WITH_FILES = (TaskState.DOWNLOADING, TaskState.COMPLETED)
+from ariacluster_node.storage.stored_files import READ_BYTES, LocalFile
 
 POLL_INTERVAL_S = 0.5
 """Seconds between progress checks of a running download, while a reader waits for it."""
@@ -64,10 +62,14 @@ class RunningFile:
         # There is no detail while the worker publishes the files.
         detail = await self._downloader.detail(self._task.id)
         task = self._replica.state.tasks.get(self._task.id)
-        if task is None or task.attempt != self._task.attempt or task.state not in WITH_FILES:
+        if (
+            task is None
+            or task.attempt != self._task.attempt
+            or not (task.result or task.state is TaskState.DOWNLOADING)
+        ):
             raise self._stopped()
-        if task.state is TaskState.COMPLETED:
-            if self._replica.node_id not in (task.node, task.delete_on):  # another node was faster
+        if task.result:
+            if self._replica.node_id != task.node:  # another node was faster
                 raise self._stopped()
             return self._entry.length
         if detail is None or all(file.path != self._entry.path for file in detail.files):
@@ -83,7 +85,7 @@ class RunningFile:
 async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
     """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read."""
     while start < stop:
-        block = await file.read(start, min(BLOCK_BYTES, stop - start))
+        block = await file.read(start, min(READ_BYTES, stop - start))
         if not block:
             raise Unavailable("file_error.shorter", name=name)
         start += len(block)

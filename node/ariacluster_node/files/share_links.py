@@ -1,7 +1,8 @@
 """Links to the files of a task that work without a login, until they expire or are revoked.
 
 A link is signed with the cluster's key, so every node can check it, and nothing is stored. The signature includes the
-task's `link_revision`: raising that revokes all links of the task.
+task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
+leads to files that were downloaded again.
 """
 
 import hmac
@@ -11,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
-from ariacluster.domain.task import Task, TaskState, name_of
+from ariacluster.domain.task import Task, name_of
 from ariacluster_node.state.commands import RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -39,7 +40,7 @@ class ShareLinks:
 
     def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
         """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
-        if task.state is not TaskState.COMPLETED or task.result is None:
+        if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if file > task.result.file_count:
             raise NotFound(
@@ -73,7 +74,8 @@ class ShareLinks:
     def _sign(self, content: bytes, task: Task) -> bytes:
         if (key := self._key()) is None:
             raise NotReady("file_error.no_cluster")
-        signed = b"share link" + content + task.link_revision.to_bytes(8, "big")
+        manifest = task.result.manifest if task.result else "none"
+        signed = b"share link" + content + task.link_revision.to_bytes(8, "big") + manifest.encode()
         return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
 
 

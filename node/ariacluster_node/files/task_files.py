@@ -1,27 +1,33 @@
 """Files of tasks: which node has them, and reading those on this node."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import NamedTuple, TypeVar
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.task import Result, Task, TaskState, name_of
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
+from ariacluster.domain.task import CopyState, Result, Task, TaskState, name_of
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
-from ariacluster_node.cluster.peer_client import PeerClient, PeerResponse
+from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.files.running_files import WITH_FILES, RunningFile, next_gap, pieces_of, read_blocks
-from ariacluster_node.files.zip_archive import FileToZip, zip_files
+from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.running_files import RunningFile, next_gap, pieces_of, read_blocks
+from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
-from ariacluster_node.state.file_locations import holders_of, locations_of, result_at, sources_of
+from ariacluster_node.state.file_locations import folders_of, readers_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import PublishedFile
-from ariacluster_node.storage.published_files import LocalFile, PublishedFiles
+from ariacluster_node.storage.interface import ListedFile, Listing, Source
+from ariacluster_node.storage.stored_files import LocalFile, StoredFiles
 from ariacluster_node.system.response_budget import fitting
 
-T = TypeVar("T")
+HEADERS_TIMEOUT_S = 3.0
+"""Seconds until the next node is asked for a file. One that has lost its power does not end an open connection."""
+
+REFRESH_TIMEOUT_S = 3.0
 
 
 class FileContent(NamedTuple):
@@ -34,8 +40,6 @@ class FileContent(NamedTuple):
     file: LocalFile
     running: RunningFile | None = None
     """None if the download is completed."""
-    is_changed: bool = False
-    """Whether somebody has changed the file since its download."""
 
     def read(self, start: int, stop: int) -> AsyncGenerator[bytes, None]:
         """Yield the bytes from `start` to `stop`. `Unavailable` if they can't be read, or will not be downloaded here."""
@@ -58,134 +62,168 @@ class TaskFiles:
         replica: Replica,
         cluster_status: ClusterStatus,
         downloader: Downloader,
-        published_files: PublishedFiles,
+        stored_files: StoredFiles,
+        keeper: CopyKeeper,
         peers: PeerClient,
     ) -> None:
         self._replica = replica
         self._cluster_status = cluster_status
         self._downloader = downloader
-        self._published_files = published_files
+        self._stored_files = stored_files
+        self._keeper = keeper
         self._peers = peers
 
     async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
-        if task.node is None or task.state not in WITH_FILES:
+        if not _has_files(task):
             return TaskFilesResource(id=task.id)
         with suppress(Unavailable):
             for node in self.nodes_to_ask(task, relayed=relayed):
-                if node == self._replica.node_id:
-                    files = await self._local_files(task)
-                    if files or task.state is not TaskState.COMPLETED or node == task.node:
-                        return self._listing(task, node, files, len(files), sum(file.length for file in files))
-                    continue
                 with suppress(Unavailable):
-                    return await self._peers.fetch_files(self._address_of(node), task.id)
-        if sources := sources_of(task, self._replica.state.members):
-            return self._known_files(task, sources[0].id)
-        return TaskFilesResource(id=task.id, complete=task.state is TaskState.COMPLETED, online=False)
+                    if node != self._replica.node_id:
+                        return await self._peers.fetch_files(self._address_of(node), task.id)
+                    files = await self._local_files(task)
+                    return self._listing(task, node, files, len(files), sum(file.length for file in files))
+        if readers := readers_of(task, folders_of(self._replica.state.members)):
+            return self._known_files(task, readers[0].id)
+        return TaskFilesResource(id=task.id, complete=task.result is not None, online=False)
+
+    async def refresh(self, task: Task) -> None:
+        """Have the task's copies checked before a decision that depends on them. Those that don't answer count as they are."""
+
+        async def check(node: str) -> None:
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(REFRESH_TIMEOUT_S):
+                    is_own = node == self._replica.node_id
+                    await (
+                        self._keeper.refresh(task)
+                        if is_own
+                        else self._peers.fetch_files(self._address_of(node), task.id)
+                    )
+
+        folders = folders_of(self._replica.state.members)
+        stored = (folders.get(copy.folder) for copy in task.copies if copy.state is not CopyState.WANTED)
+        await asyncio.gather(*(check(folder.keeper(task).id) for folder in stored if folder and not folder.is_lost))
 
     def nodes_to_ask(self, task: Task, *, relayed: bool) -> list[str]:
-        """Return the ids of the online nodes that have the files, this one first. A `relayed` request is not passed on again.
+        """Return the ids of the online nodes that have the files: those with intact copies first, and of them this one.
+        A `relayed` request is not passed on again.
 
         `NotFound` if there are no files, `Unavailable` if all their nodes are offline.
         """
         me = self._replica.node_id
-        nodes = [member.id for member in sources_of(task, self._replica.state.members)]
+        readers = readers_of(task, folders_of(self._replica.state.members))
+        intact = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
+        nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]
         if relayed and me not in nodes:
             raise NotReady("file_error.moved")
-        if task.state not in WITH_FILES:
+        if not _has_files(task):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [
             node for node in nodes if node == me or not (relayed or self._cluster_status.node(node).status == "offline")
         ]
         if not online:
             raise self._unreachable(nodes[0] if nodes else "")
-        return sorted(online, key=lambda node: node != me)
+        return online
 
     def name_at(self, task: Task, node: str, index: int) -> str:
         """Return the name of a file on that node. Empty if only that node knows it: the state has the first files of a
         completed task."""
-        holder = holders_of(task, self._replica.state.members).get(node)
-        files = result_at(task, holder.location).files if holder else ()
+        member = self._replica.state.members.get(node)
+        files = task.files_in(task.copy_in(member.folder)) if member else ()
         return files[index - 1].path.rsplit("/", 1)[-1] if index <= len(files) else ""
 
     @asynccontextmanager
     async def request_file(
-        self, node: str, method: str, path: str, headers: Mapping[str, str]
+        self, node: str, method: str, path: str, headers: Mapping[str, str], *, is_last: bool = True
     ) -> AsyncIterator[PeerResponse]:
-        """Send a request for files on to the node that has them. Raises `Unavailable` if that does not answer."""
+        """Send a request for files on to the node that has them. Raises `Unavailable` if that does not answer,
+        which happens soon unless it `is_last`."""
         async with AsyncExitStack() as stack:
             request = self._peers.request_file(self._address_of(node), method, path, headers)
             try:
-                response = await stack.enter_async_context(request)
-            except Unavailable:
+                async with asyncio.timeout(None if is_last else HEADERS_TIMEOUT_S):
+                    response = await stack.enter_async_context(request)
+            except (Unavailable, TimeoutError):
                 raise self._unreachable(node) from None
             yield response
 
     async def open(self, task: Task, index: int) -> FileContent:
         """Open the file number `index` of a task on this node. The caller closes `file`."""
         # The ETag is the same during the download and on every copy, so that a reader can continue anywhere.
-        etag = f"{task.id}-{task.attempt}"
-        if task.state is TaskState.COMPLETED:
-            published = await self._published_file(task, index)
-            file = await self._published_files.open(published.path)
-            if (file.length, file.modified) != (published.length, published.modified):
-                etag = f"{file.length:x}-{file.modified:x}"
-            name, changed = published.path.rsplit("/", 1)[-1], not file.is_unchanged(published)
-            return FileContent(name, file.length, file.modified, f'"{etag}"', file, is_changed=changed)
+        etag = f'"{task.id}-{task.result.attempt if task.result else task.attempt}"'
+        if task.result:
+            _check_number(task, index, task.result.file_count)
+            async with self._checking(task):
+                stored = await self._stored_files.open(task.result.manifest, index)
+            if not stored.is_sure:
+                self._keeper.notice([task.id])
+            return FileContent(
+                stored.entry.path.rsplit("/", 1)[-1], stored.entry.size, stored.entry.modified, etag, stored
+            )
         detail = await self._downloader.detail(task.id)
-        entry = _numbered(task, _selected_files(detail) if detail else [], index)
+        files = _selected_files(detail) if detail else []
+        _check_number(task, index, len(files))
+        entry = files[index - 1]
         name = entry.path.rsplit("/", 1)[-1]
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
-        file = await self._published_files.open_partial(task.id, entry.path)
+        file = await self._stored_files.open_partial(task.id, entry.path)
         running = RunningFile(self._replica, self._downloader, task, entry, file)
-        return FileContent(name, entry.length, 0, f'"{etag}"', file, running)
+        return FileContent(name, entry.length, 0, etag, file, running)
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
-        if task.state is not TaskState.COMPLETED:
+        if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
-        files = await self._local_files(task)
-        if unknown := set(indexes or [1]) - {file.index for file in files}:
-            raise NotFound("file_error.number", name=name_of(task), index=min(unknown), count=len(files), field="files")
-        chosen = [FileToZip(file.path, file.name) for file in files if not indexes or file.index in indexes]
-        length, blocks = await zip_files(self._published_files.root, chosen)
+        for index in indexes:
+            _check_number(task, index, task.result.file_count, "files")
+        async with self._checking(task):
+            files, faults, _ = await self._stored_files.check(task.result.manifest)
+            chosen = {number: file for number, file in files.items() if not indexes or number in indexes}
+            if fault := next(
+                (faults[n] for n in chosen if n in faults), None if files else self._stored_files.unknown()
+            ):
+                raise fault
+        length, blocks = await zip_files(chosen, partial(self._stored_files.open_now, task.result.manifest))
         return ArchiveContent(archive_name(task), length, blocks)
 
+    async def running_source(self, ref: FilesRef) -> Source:
+        """Return this node's running download for the nodes that follow it."""
+        task = self._replica.state.tasks.get(ref.task_id)
+        if (
+            task is None
+            or (task.node, str(task.attempt)) != (self._replica.node_id, ref.version)
+            or not _has_files(task)
+        ):
+            raise NotReady("file_error.moved")
+        return _RunningSource(self, task)
+
+    @asynccontextmanager
+    async def _checking(self, task: Task) -> AsyncIterator[None]:
+        """Let the table know if the block finds the task's copy in another state than it says."""
+        try:
+            yield
+        except AriaClusterError:
+            await self._keeper.refresh(task)
+            raise
+        if (copy := task.copy_in(self._stored_files.folder)) and copy.state is not CopyState.STORED:
+            self._keeper.notice([task.id])
+
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
-        if task.state is not TaskState.COMPLETED:
+        if task.result is None:
             detail = await self._downloader.detail(task.id)
             return _running_files(task, detail) if detail else []
-        return [
-            _file(task, index, file.path, file.length, file.available)
-            for index, file in enumerate(await self._published(task), 1)
-        ]
-
-    async def _published(self, task: Task) -> list[PublishedFile]:
-        holder = holders_of(task, self._replica.state.members).get(self._replica.node_id)
-        if holder is None:
-            return []
-        if holder.location.node == holder.member.id:
-            return await self._published_files.files_of(holder.location.key)
-        result = result_at(task, holder.location)
-        if len(result.files) < result.file_count:  # only their own node has the whole list
-            return []
-        return await self._published_files.shared_files(holder.location.node, result.files)
-
-    async def _published_file(self, task: Task, index: int) -> PublishedFile:
-        """Find one file without listing all: a torrent may have thousands."""
-        for location in locations_of(task):
-            if location.node == self._replica.node_id and (
-                file := await self._published_files.file_of(location.key, index)
-            ):
-                return file
-        return _numbered(task, await self._published(task), index)
+        await self._keeper.refresh(task)
+        files, faults, _ = await self._stored_files.look(task.result.manifest)
+        if not files:
+            raise Unavailable(self._stored_files.unknown().message)
+        return [_file(task, n, file.path, file.size, 0 if n in faults else file.size) for n, file in files.items()]
 
     def _known_files(self, task: Task, node: str) -> TaskFilesResource:
         """Return what the replicated state has about the files of another node."""
         result = task.result or Result(total_bytes=0, file_count=0)
-        files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(result.files, 1)]
+        files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(task.files_in(), 1)]
         listing = self._listing(task, node, files, result.file_count, result.total_bytes)
         last_seen = self._cluster_status.node(node).last_seen
         return msgspec.structs.replace(listing, online=False, last_seen=last_seen)
@@ -198,7 +236,7 @@ class TaskFiles:
             id=task.id,
             node=NamedId(node, self._replica.state.name_of(node)),
             folder=member.download_folder if member else "",
-            complete=task.state is TaskState.COMPLETED,
+            complete=task.result is not None,
             file_count=file_count,
             total_bytes=total_bytes,
             files=fitting(files),
@@ -216,14 +254,45 @@ class TaskFiles:
         return Unavailable(offline_message(seen.name, seen.last_seen))
 
 
+class _RunningSource:
+    """Implement `Source` for a download that is one file, up to its first gap. It has no digests until it is complete."""
+
+    def __init__(self, files: TaskFiles, task: Task) -> None:
+        self._files = files
+        self._task = task
+
+    async def listing(self) -> Listing:
+        files = [] if self._task.result else (await self._files.list_files(self._task, relayed=True)).files
+        listed = (ListedFile(one.name, one.length, ((0, one.available),) if one.available else ()) for one in files)
+        return Listing(files=tuple(listed) if len(files) == 1 and files[0].length else (), is_complete=False)
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        try:
+            content = await self._files.open(self._task, number)
+            with closing(content.file):
+                available = await content.running.wait_for(offset) if content.running else content.length
+                return await content.file.read(offset, min(length, available - offset))
+        except (NotFound, Unavailable) as error:  # it is being published, or another attempt follows
+            raise NotReady(error.message) from None
+
+    async def digests(self, number: int, first: int) -> bytes:
+        raise NotReady("peer.unfinished")
+
+    def distrust(self) -> None:
+        """Nothing is compared yet."""
+
+
 def archive_name(task: Task) -> str:
     return f"{name_of(task)}.zip"
 
 
-def _numbered(task: Task, files: Sequence[T], index: int) -> T:
-    if not 0 < index <= len(files):
-        raise NotFound("file_error.number", name=name_of(task), index=index, count=len(files), field="index")
-    return files[index - 1]
+def _has_files(task: Task) -> bool:
+    return task.result is not None or task.state is TaskState.DOWNLOADING
+
+
+def _check_number(task: Task, index: int, count: int, field: str = "index") -> None:
+    if not 0 < index <= count:
+        raise NotFound("file_error.number", name=name_of(task), index=index, count=count, field=field)
 
 
 def _file(task: Task, index: int, path: str, length: int, available: int) -> TaskFileResource:

@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 import msgspec
 import structlog
 
-from ariacluster.domain.file_names import name_from_header
+from ariacluster.domain.file_names import DEFAULT_NAME, name_after_redirect, name_from_header
 from ariacluster.domain.task import TaskSpec
 from ariacluster.domain.task_validation import DOCUMENTS, is_one_file
 from ariacluster.domain.url_parser import split
@@ -34,10 +34,12 @@ TRY_GET = frozenset({403, 404, 405, 501})
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
-    """A file at its origin. `size` in bytes, 0 if unknown. `validator`: see `Version`; empty if there is no usable one."""
+    """A file at its origin. `size` in bytes, 0 if unknown. `validator`: see `Version`; empty if there is no usable one.
+    `name`: the one that a download would get."""
 
     size: int = 0
     validator: str = ""
+    name: str = DEFAULT_NAME
 
 
 class OriginProbe(Protocol):
@@ -75,7 +77,8 @@ class HttpOriginProbe:
         name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
         if version.media_type in DOCUMENT_TYPES or (name or split(response.url).path).lower().endswith(DOCUMENTS):
             return None  # its size and version are not those of the files that it lists
-        return Probe(size=0 if version.encoding else version.size, validator=version.validator)
+        name = name or name_after_redirect(link, response.url) or DEFAULT_NAME
+        return Probe(size=0 if version.encoding else version.size, validator=version.validator, name=name)
 
     async def is_unreachable(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> bool:
         servers = [target for target in map(split, spec.urls) if target.port]

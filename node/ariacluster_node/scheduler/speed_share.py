@@ -104,7 +104,7 @@ class SpeedShares:
             view.member.id: Use(
                 view.report.download_speed,
                 self._shares.get(view.member.id, 0),
-                any(progress.active for progress in view.report.tasks.values()),
+                any(progress.active for progress in (*view.report.tasks.values(), *view.report.copies.values())),
             )
             for view in views
             if view.online and view.report

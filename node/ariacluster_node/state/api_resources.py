@@ -1,24 +1,20 @@
 """Convert tasks and nodes to API resources."""
 
-import posixpath
 from datetime import UTC, datetime
 
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Failure, FailureKind, FileEntry, Location, Task, TaskSpec, TaskState, name_of
+from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import message, parse, to_text
 from ariacluster.protocol.resources import (
     AttemptResource,
     FileResource,
-    LocationResource,
-    NamedId,
     NodeResource,
     ResultResource,
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.file_locations import result_at
 from ariacluster_node.state.retry import LOCAL_SERVER, WHOLE_PAGE
 from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
@@ -26,7 +22,7 @@ from ariacluster_node.system.status_report import NodeView, Progress
 DEFAULT_SETTINGS = ClusterSettings()
 
 
-_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "copy_of", "document"}
+_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document"}
 _COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) - _CONVERTED
 """Task options that the API shows unchanged."""
 
@@ -70,7 +66,7 @@ def task_resource(
         reason=to_text(reason),
         reason_code=_code(reason),
         failures=[_attempt(failure, names) for failure in task.failures],
-        files=[_file(entry) for entry in task.result.files] if task.result else [],
+        files=[_file(entry) for entry in task.files_in()],
         result=ResultResource(total_bytes=task.result.total_bytes, file_count=task.result.file_count)
         if task.result
         else None,
@@ -80,29 +76,12 @@ def task_resource(
         data_node=names.get(task.data_node, task.data_node) if task.data_node else None,
         file_type=file_type(task),
         source=task.source or None,
-        copy_of=task.spec.copy_of.task if task.spec.copy_of else None,
         needs_link=_needs_link(task),
         can_keep=can_keep(task),
         login_host=_login_host(task),
         info_hash=_info_hash(task),
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
-    )
-
-
-def location_resource(task: Task, location: Location, view: NodeView, now: int) -> LocationResource:
-    """Return where the node of `view` finds the files of a completed task."""
-    paths = [file.path for file in result_at(task, location).files]
-    path = posixpath.join(task.spec.dir, location.name)
-    if len(paths) == 1:
-        [path] = paths
-    elif not all(other.startswith(f"{path}/") for other in paths):
-        path = task.spec.dir
-    return LocationResource(
-        node=NamedId(view.member.id, view.member.name),
-        path=posixpath.join(view.member.download_folder, path).rstrip("/"),
-        online=view.online,
-        last_seen=None if view.online else _last_seen(view, to_datetime(now)),
     )
 
 
@@ -174,7 +153,7 @@ def node_resource(
         aria2_version=report.aria2_version if report else "",
         problem=to_text(report.problem) if report else "",
         problem_code=_code(report.problem) if report else "",
-        last_seen=_last_seen(view, now),
+        last_seen=last_seen(view, now),
         witness=member.witness,
         download_limit=member.limits.download_limit,
         upload_limit=member.limits.upload_limit,
@@ -187,7 +166,7 @@ def node_resource(
     )
 
 
-def _last_seen(view: NodeView, now: datetime) -> datetime | None:
+def last_seen(view: NodeView, now: datetime) -> datetime | None:
     """For an offline node, prefer the replicated time: a new leader has never heard from it."""
     if view.member.lost_since and not view.online:
         return to_datetime(view.member.lost_since)

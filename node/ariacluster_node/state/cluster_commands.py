@@ -34,6 +34,7 @@ from ariacluster_node.state.commands import (
     Register,
     ReleaseVote,
     RewindDeadlines,
+    SetFolder,
     SetNodeLimits,
     Undrain,
     Unregister,
@@ -88,6 +89,13 @@ def _set_node_limits(state: ClusterState, command: SetNodeLimits, _at: int) -> O
     if known is not None and command.expected not in (None, known.limits):
         return Refusal("conflict", message("refused.limits_changed", node=known.name))
     return _update_member(state, command.node, Kind.NODE_LIMITS_CHANGED, limits=command.limits)
+
+
+def _set_folder(state: ClusterState, command: SetFolder, _at: int) -> Outcome:
+    if (known := state.members.get(command.node)) is None:
+        return _no_such_node(command.node)
+    state.put_member(msgspec.structs.replace(known, folder_marker=command.marker, folder_away=command.away))
+    return None
 
 
 def _update_member(state: ClusterState, node: str, kind: Kind, **fields: Any) -> Outcome:
@@ -192,11 +200,12 @@ def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
 
 
 def _import_removals(state: ClusterState, command: ImportRemovals, _at: int) -> Outcome:
+    with_data = set(command.with_data)
     for task_id in command.tasks:
         if (task := state.tasks.get(task_id)) is not None:
-            state.drop(task, delete_files_on=command.deletions.get(task_id, ""))
+            state.drop(task, with_data=task_id in with_data)
         else:
-            state.note_removed(task_id, command.deletions.get(task_id, ""))
+            state.note_removed(task_id, task_id in with_data)
     return None
 
 
@@ -221,6 +230,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     Drain: _drain,
     Undrain: _undrain,
     SetNodeLimits: _set_node_limits,
+    SetFolder: _set_folder,
     RecordLeader: _record_leader,
     RecordIncident: _record_incident,
     RewindDeadlines: deadline_correction.rewind,

@@ -5,10 +5,10 @@ Tasks are frozen, so the versions before and after a change can be passed around
 """
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -16,7 +16,7 @@ from sortedcontainers import SortedDict
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TRANSITIONS, Task, TaskSpec, TaskState, spec_size
+from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskSpec, TaskState, spec_size
 from ariacluster.messages import message
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.commands import Outcome, Refusal
@@ -33,9 +33,6 @@ the old task's files."""
 DROP_BATCH = 4096
 """Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
 `OrderedDict` would avoid that, but copying it for a snapshot takes 7 ms instead of 0.2 ms for 65,536 items.)"""
-
-
-T = TypeVar("T")
 
 EMPTY: dict[str, str] = {}
 
@@ -85,10 +82,8 @@ class ClusterState:
         self.latest_at = 0
         """Latest time (ms) of any proposal, see `deadline_correction`."""
         self.recent_proposals: dict[str, tuple[Outcome, ...]] = {}
-        self.removed_ids: dict[str, str] = {}
-        """Removed tasks. The value is the node that still has to delete the task's files, or empty."""
-        self._deletions: dict[str, dict[str, None]] = {}
-        """The same by node; derived."""
+        self.removed_ids: dict[str, bool] = {}
+        """Removed tasks. True is a tombstone: every folder deletes the task's files."""
         self.merged_clusters: dict[str, bool] = {}
         """Ids of the clusters that were merged into this one, and whether all their tasks were imported."""
         self.successor: Membership | None = None
@@ -125,12 +120,8 @@ class ClusterState:
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
         self._unsized: dict[str, int] = {}
-        self.deliveries: dict[str, None] = {}
-        """Running and completed tasks with `deliver_to` or `copies`."""
-        self._moved_from: dict[str, dict[str, None]] = {}
-        """Ids of tasks by their `delete_on`."""
-        self._copies: dict[str, dict[str, None]] = {}
-        """Ids of the tasks that copy the files of a task, by its id."""
+        self.watched: dict[str, None] = {}
+        """Tasks whose copies need attention now or in the future, see `is_watched`."""
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
@@ -200,14 +191,6 @@ class ClusterState:
         failing = [outage for outage in own if outage is not None and outage.consecutive_failures]
         return min(failing, key=lambda outage: outage.until) if failing and len(failing) == len(own) else None
 
-    def copies_of(self, task_id: str) -> list[Task]:
-        """Return the tasks that copy the files of this task to other nodes."""
-        return [self.tasks[copy] for copy in self._copies.get(task_id, ())]
-
-    def copied_tasks(self) -> Iterable[str]:
-        """Return the ids of the tasks whose files are being copied."""
-        return self._copies.keys()
-
     def name_of(self, node: str) -> str:
         """Return the name of a node, or its id if it is not a member."""
         member = self.members.get(node)
@@ -248,12 +231,8 @@ class ClusterState:
         self.by_state[task.state][task.seq] = task.id
         if task.state is TaskState.PENDING:
             self.queue.add(task)
-        if task.delete_on:
-            self._moved_from.setdefault(task.delete_on, {})[task.id] = None
-        if (task.spec.deliver_to or task.spec.copies) and task.state in (TaskState.DOWNLOADING, TaskState.COMPLETED):
-            self.deliveries[task.id] = None
-        if task.spec.copy_of is not None:
-            self._copies.setdefault(task.spec.copy_of.task, {})[task.id] = None
+        if is_watched(task):
+            self.watched[task.id] = None
         if (node := task.assigned_to) is not None:
             self._assigned.setdefault(node, set()).add(task.id)
             if task.state is TaskState.QUEUED:
@@ -263,8 +242,8 @@ class ClusterState:
             for origin in origins_of(task.spec):
                 _count(self._connections, origin, task.connections or wanted_connections(task.spec))
 
-    def drop(self, task: Task, *, delete_files_on: str = "") -> None:
-        """Delete a task and remember its id. `delete_files_on`: the node that has to delete its files."""
+    def drop(self, task: Task, *, with_data: bool = False) -> None:
+        """Delete a task and remember its id. `with_data`: its files are to be deleted."""
         self.changes.append(Change(task, None))
         self.spec_bytes -= spec_size(task.spec)
         self._unindex(task)
@@ -272,36 +251,16 @@ class ClusterState:
             self._unindex_links(task)
         del self.tasks[task.id]
         del self.order[task.seq]
-        self.note_removed(task.id, delete_files_on)
+        self.note_removed(task.id, with_data)
 
-    def note_removed(self, task_id: str, delete_files_on: str = "") -> None:
-        if delete_files_on and self.removed_ids.get(task_id) == "":
-            del self.removed_ids[task_id]  # a copy that became a location: remember it as long as a new removal
+    def note_removed(self, task_id: str, with_data: bool = False) -> None:
         if task_id not in self.removed_ids:
             self._new_removed_ids.append(task_id)
-            self.removed_ids[task_id] = delete_files_on
-            if delete_files_on:
-                self._deletions.setdefault(delete_files_on, {})[task_id] = None
-
-    def note_files_deleted(self, task_id: str) -> None:
-        if node := self.removed_ids.get(task_id):
-            self.removed_ids[task_id] = ""
-            self._drop_deletion(task_id, node)
-
-    def deletions_on(self, node: str) -> Iterable[str]:
-        """Return tasks whose files `node` has to delete, the oldest first: the removed ones, or else the moved ones."""
-        return self._deletions.get(node) or self._moved_from.get(node, ())
+            self.removed_ids[task_id] = with_data
 
     def forget_old_removals(self) -> None:
         """Limit the memory for removed ids."""
-        for task_id, node in drop_oldest(self.removed_ids, MAX_REMOVED_IDS):
-            if node:
-                self._drop_deletion(task_id, node)
-
-    def _drop_deletion(self, task_id: str, node: str) -> None:
-        del self._deletions[node][task_id]
-        if not self._deletions[node]:
-            del self._deletions[node]
+        drop_oldest(self.removed_ids, MAX_REMOVED_IDS)
 
     def put_member(self, member: Member) -> None:
         """Add or replace a member, if anything changed."""
@@ -329,8 +288,7 @@ class ClusterState:
         for name, value in zip(VALUES, mark.values, strict=True):
             setattr(self, name, value)
         for task_id in self._new_removed_ids[mark.removed_ids_count :]:
-            if node := self.removed_ids.pop(task_id, ""):
-                self._drop_deletion(task_id, node)
+            del self.removed_ids[task_id]
         changed = self.changes[mark.changes :]
         del self.changes[mark.changes :], self.notes[mark.notes :], self._new_removed_ids[mark.removed_ids_count :]
         if not changed:
@@ -410,14 +368,7 @@ class ClusterState:
         del self.by_state[task.state][task.seq]
         if task.state is TaskState.PENDING:
             self.queue.discard(task)
-        self.deliveries.pop(task.id, None)
-        if task.delete_on:
-            del self._moved_from[task.delete_on][task.id]
-        if task.spec.copy_of is not None:
-            copies = self._copies[task.spec.copy_of.task]
-            del copies[task.id]
-            if not copies:
-                del self._copies[task.spec.copy_of.task]
+        self.watched.pop(task.id, None)
         if (node := task.assigned_to) is not None:
             self._assigned[node].discard(task.id)
             if not self._assigned[node]:
@@ -430,6 +381,13 @@ class ClusterState:
             _count(self._unsized, node, -(not task.size))
             for origin in origins_of(task.spec):
                 _count(self._connections, origin, -(task.connections or wanted_connections(task.spec)))
+
+
+def is_watched(task: Task) -> bool:
+    """Return whether a rule or a job applies to the task's copies, or one of them is on its way out or back."""
+    if task.spec.copies or (task.spec.deliver_to and task.state is TaskState.DOWNLOADING) or task.delivery_due:
+        return task.state is TaskState.DOWNLOADING or bool(task.copies)
+    return any(copy.job or copy.verify or copy.surplus or copy.state is CopyState.AWAY for copy in task.copies)
 
 
 def check_indexable(task: Task) -> None:
@@ -448,14 +406,11 @@ def _share_empty_dicts(spec: TaskSpec) -> None:
             msgspec.structs.force_setattr(spec, name, EMPTY)
 
 
-def drop_oldest(known: dict[str, T], kept: int) -> list[tuple[str, T]]:
-    """Drop the oldest items in batches, keeping at least `kept`. Return the dropped ones."""
-    if len(known) < kept + DROP_BATCH:
-        return []
-    dropped = list(islice(known.items(), DROP_BATCH))
-    for oldest, _ in dropped:
-        del known[oldest]
-    return dropped
+def drop_oldest(known: dict[str, Any], kept: int) -> None:
+    """Drop the oldest items in batches, keeping at least `kept`."""
+    if len(known) >= kept + DROP_BATCH:
+        for oldest in list(islice(known, DROP_BATCH)):
+            del known[oldest]
 
 
 def _count(counts: dict[str, int], key: str, amount: int) -> None:

@@ -12,7 +12,7 @@ import msgspec
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Document, FailureKind, Result, Task, TaskSpec
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Document, FailureKind, Result, Task, TaskSpec
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system.node_info import Membership
@@ -22,7 +22,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Add a task. The same id with the same spec changes nothing; with another spec the command is refused.
 
     `paused`: the task waits until it is resumed. `reject_duplicate`: refuse it if another task that has neither failed nor
-    been canceled downloads the same file.
+    been canceled downloads the same file; if only other nodes have that file, the task may copy it.
     """
 
     task: str
@@ -92,12 +92,14 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
 
 class Complete(msgspec.Struct, frozen=True, tag="complete"):
-    """The node has downloaded, verified and published all files. `validator`: of the response that it saved."""
+    """The node has downloaded, verified and published all files. `validator`: of the response that it saved. `copy`:
+    their folder and paths; by default, the folder that the node has registered."""
 
     task: str
     attempt: int
     result: Result
     validator: str = ""
+    copy: Copy | None = None
 
 
 class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
@@ -110,6 +112,7 @@ class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
     attempt: int
     node: str
     result: Result
+    copy: Copy | None = None
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -241,6 +244,8 @@ class SetQueuePosition(msgspec.Struct, frozen=True, tag="set_queue_position"):
 
 
 class Cancel(msgspec.Struct, frozen=True, tag="cancel"):
+    """End an unfinished task. Of a completed one, cancel the copies, moves and deliveries that have not arrived."""
+
     task: str
 
 
@@ -251,18 +256,75 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
     data: bool = False
 
 
-class FilesDeleted(msgspec.Struct, frozen=True, tag="files_deleted"):
-    """The node has deleted the files of a task that was removed with its data, or whose files have moved."""
+class Verify(msgspec.Struct, frozen=True, tag="verify"):
+    """Have every copy of the task compared with its digests."""
 
     task: str
 
 
-class DropLocation(msgspec.Struct, frozen=True, tag="drop_location"):
-    """Forget the task's location with this `key`, unless it is the last one. `delete`: its node deletes the files."""
+class WantCopy(msgspec.Struct, frozen=True, tag="want_copy"):
+    """Give `folder` the job to get the files, or to check and repair those that it has. `replaces`: see `Copy`."""
 
     task: str
-    key: str
-    delete: bool = False
+    folder: str
+    job: CopyJob
+    replaces: str = ""
+
+
+class CancelCopy(msgspec.Struct, frozen=True, tag="cancel_copy"):
+    """End the job of `folder`, if it is still this one."""
+
+    task: str
+    folder: str
+    job: CopyJob
+
+
+class ReportCopy(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="report_copy"):
+    """Record what a node has found of `manifest` in its folder. `expected`: the `copy_hash` from before it looked.
+
+    `state`: `WANTED` if the folder has nothing. `arrived`: the job is done. `verified`: all bytes were read. Other fields as in
+    `Copy`.
+    """
+
+    task: str
+    folder: str
+    manifest: str
+    expected: int
+    state: CopyState
+    paths: dict[int, str] | None = None
+    damage: str = ""
+    lost_files: tuple[int, ...] = ()
+    error: str = ""
+    arrived: bool = False
+    verified: bool = False
+
+
+class DropCopy(msgspec.Struct, frozen=True, tag="drop_copy"):
+    """Ask for permission to delete a surplus copy. `kept`: the folders whose copies the node has just had checked."""
+
+    task: str
+    folder: str
+    kept: tuple[str, ...]
+
+
+class FinishDelivery(msgspec.Struct, frozen=True, tag="finish_delivery"):
+    """Complete the delivery, if the files have reached all targets that are still reachable."""
+
+    task: str
+
+
+class LoseFiles(msgspec.Struct, frozen=True, tag="lose_files"):
+    """Fail the attempt, if no copy is left to deliver."""
+
+    task: str
+
+
+class SetFolder(msgspec.Struct, frozen=True, tag="set_folder"):
+    """Record which download folder `node` has, and whether it is away; see `Member`."""
+
+    node: str
+    marker: str
+    away: bool
 
 
 class UseOrigin(msgspec.Struct, frozen=True, tag="use_origin"):
@@ -383,11 +445,11 @@ class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
 class ImportRemovals(msgspec.Struct, frozen=True, tag="import_removals"):
     """Record tasks that were removed in another cluster, so that no other member of that cluster brings them back.
 
-    `deletions`: see `ClusterState.removed_ids`.
+    `with_data`: those whose files are to be deleted.
     """
 
     tasks: tuple[str, ...]
-    deletions: dict[str, str] = {}
+    with_data: tuple[str, ...] = ()
 
 
 class RecordMerge(msgspec.Struct, frozen=True, tag="record_merge"):
@@ -457,14 +519,18 @@ TaskCommand = (
 
 MemberCommand = (
     Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
-)
+    | SetFolder
+)  # fmt: skip
 """Commands about the members."""
 
 MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | ImportRemovals | RecordMerge | MergeInto
 """Commands that merge clusters."""
 
+CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDelivery | LoseFiles
+"""Commands about the copies of one task."""
+
 Command = (
-    TaskCommand | MemberCommand | MergeCommand | FilesDeleted | DropLocation | UseOrigin | RevokeLinks | UpdateSettings
+    TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | RevokeLinks | UpdateSettings
     | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines
 )  # fmt: skip
 

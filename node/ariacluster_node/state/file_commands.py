@@ -1,60 +1,89 @@
 """Handlers of the commands about finished files, and what other commands do to them. See `task_commands`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
-from ariacluster.domain.task import NO_DATA, CopyOf, Location, Task, TaskSpec, TaskState, name_of
+from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.task import (
+    NO_DATA,
+    Copy,
+    CopyJob,
+    CopyState,
+    FailureKind,
+    Result,
+    Task,
+    TaskSpec,
+    TaskState,
+    name_of,
+)
 from ariacluster.domain.task_validation import is_document
 from ariacluster.messages import message
+from ariacluster_node.state import failure_commands
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
-from ariacluster_node.state.commands import DropLocation, FilesDeleted, Outcome, Refusal, Remove, RevokeLinks, UseOrigin
+from ariacluster_node.state.commands import (
+    CancelCopy,
+    DropCopy,
+    Fail,
+    FinishDelivery,
+    LoseFiles,
+    Outcome,
+    Refusal,
+    Remove,
+    ReportCopy,
+    RevokeLinks,
+    UseOrigin,
+    Verify,
+    WantCopy,
+)
 from ariacluster_node.state.delivery_rules import targets
-from ariacluster_node.state.file_locations import holders_of, locations_of, sources_of, with_locations
+from ariacluster_node.state.file_locations import (
+    copies_with_files,
+    copy_hash,
+    folders_of,
+    is_delivered,
+    may_drop,
+    target_folders,
+)
 
 MAX_SOURCES = 8
 """Tasks with the same link that are considered as a source. There may be thousands."""
 
+MAX_LOST_FILES = 16
+"""Lost files that a copy remembers."""
 
-def original_of(state: ClusterState, copy_of: CopyOf, node: str) -> Task | Refusal:
-    """Return the task that a new task copies to `node`, or the reason why that copy is useless."""
-    original = state.find(copy_of.task)
-    if isinstance(original, Refusal):
-        return original
-    if (target := state.members.get(node)) is None:
-        return Refusal("not_found", message("refused.no_node", node=node))
-    if target.witness:
-        return Refusal("conflict", message("file_error.witness", node=target.name))
-    if not (sources := sources_of(original, state.members)):
-        return Refusal("conflict", "file_error.node_removed")
-    if target in sources:
-        return Refusal("conflict", message("file_error.same_node", node=target.name))
-    for other in state.copies_of(original.id):
-        if other.spec.node == node and other.state not in INACTIVE:
-            return Refusal("conflict", message("file_error.copied", id=other.id, node=target.name, state=other.state))
-    return original
+_SPEED_OPTIONS = {"split", "max-connection-per-server", "min-split-size", "max-download-limit", "lowest-speed-limit"}
+"""Options that don't change what a server sends."""
+
+_BEST_FIRST = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY, CopyState.DAMAGED, CopyState.WANTED)
+
+_OUTDATED = Refusal("conflict", "file_error.outdated")
 
 
-def source_for(state: ClusterState, spec: TaskSpec, *, reject_duplicate: bool) -> str | Refusal:
-    """Return the id of a completed task whose file a new task can copy if the origin confirms it; empty if there is none.
+def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
+    """Return the id of a task whose file a new task can copy if the origin confirms it; empty if there is none.
 
-    With `reject_duplicate`, refuse the new task unless it asks for other nodes than those that have the file.
+    Refuse the new task if another one downloads the same file, or has it on the nodes that the new one asks for.
     """
-    if reject_duplicate:
-        for other in state.duplicates_of(spec):
-            if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
-                return Refusal("duplicate", message("refused.duplicate", id=other.id, state=other.state), other.id)
+    for other in state.duplicates_of(spec):
+        if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
+            return Refusal("duplicate", message("refused.duplicate", id=other.id, state=other.state), other.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
-        is_one_file = other.result is not None and other.result.file_count == 1
-        if is_one_file and other.validator and holders_of(other, state.members):
+        is_reusable = other.result and other.result.file_count == 1 and _request_of(other.spec) == _request_of(spec)
+        if is_reusable and other.validator and copies_with_files(other, folders_of(state.members)):
             return "" if any(map(is_document, spec.urls)) else other.id
     return ""
 
 
+def _request_of(spec: TaskSpec) -> object:
+    return spec.urls, spec.headers, {name: value for name, value in spec.options.items() if name not in _SPEED_OPTIONS}
+
+
 def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
-    holders = sources_of(task, state.members)
+    folders = folders_of(state.members)
+    holders = [member for copy in copies_with_files(task, folders) for member in folders[copy.folder].members]
     if (spec.node, spec.tags, spec.deliver_to) == (task.spec.node, task.spec.tags, task.spec.deliver_to):
         return bool(holders)  # the same request, wherever its files have moved since
     if spec.deliver_to:
@@ -62,73 +91,167 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
     return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
 
 
-def add_location(state: ClusterState, task_id: str) -> Outcome:
-    """If this completed task is a copy, turn it into a location of its original."""
-    copy = state.tasks[task_id]
-    original = state.tasks.get(copy.spec.copy_of.task) if copy.spec.copy_of else None
-    if copy.spec.copy_of is None or original is None or copy.node is None:
-        return None
-    known = locations_of(original)
-    if _totals(copy) != _totals(original) or not known or any(place.node == copy.node for place in known):
-        state.drop(copy, delete_files_on=copy.node)
-        return None
-    state.drop(copy)
-    original = with_locations(original, (*known, Location(copy.node, copy.id, name_of(copy))))
-    if copy.spec.copy_of.move:
-        # With `deliver_to` still set, the leader would copy the files back to the node that they left.
-        spec = msgspec.structs.replace(original.spec, deliver_to=None)
-        original = _without(state, msgspec.structs.replace(original, spec=spec), known[0], delete=True)
-    state.put(original)
-    return None
+def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
+    """End the download, because the task's node has published its files."""
+    member = state.members.get(task.node or "")
+    folder = reported.folder if reported else member.folder if member else task.node or ""
+    named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
+    copy = Copy(folder=folder, paths=reported.paths if reported else None, original=True, delivered=folder in named)
+    is_due = bool(task.spec.deliver_to) and named != [folder]
+    name = "deliver" if is_due else "complete"
+    return state.transition(
+        _with(task, copy, at), name, at, result=result, delivery_due=is_due, not_before=0, **NO_DATA
+    )
+
+
+def needs_download(state: ClusterState, task: Task) -> bool:
+    """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
+    folders = folders_of(state.members)
+    is_stuck = task.state is TaskState.DELIVERING
+    return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
 
 
 def without_files(state: ClusterState, task: Task) -> Task:
-    """Return a completed task as it downloads its files again: on any node, if it was pinned to one that is gone."""
+    """Return a task as it downloads its files again: on any node, if it was pinned to one that is gone."""
     can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
-    spec = task.spec if can_run else msgspec.structs.replace(task.spec, node=None)
-    return msgspec.structs.replace(task, spec=spec, result=None, locations=(), delete_on="", source="", validator="")
+    spec = task.spec if can_run else replace(task.spec, node=None)
+    return replace(task, spec=spec, result=None, copies=(), delivery_due=False, source="", validator="")
 
 
-def _totals(task: Task) -> tuple[int, int] | None:
-    return (task.result.total_bytes, task.result.file_count) if task.result else None
-
-
-def _drop_location(state: ClusterState, task: Task, command: DropLocation, _at: int) -> Outcome:
-    known = locations_of(task)
-    if (location := next((place for place in known if place.key == command.key), None)) is None:
-        return None
-    if not any(place != location and place.node in state.members for place in known):
-        return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
-    state.put(_without(state, task, location, delete=command.delete))
+def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
+    """Resume a canceled delivery, or give the copies that have failed or are left out another chance now."""
+    if task.state is TaskState.CANCELED:
+        return state.transition(task, "redeliver", at)
+    if not any(copy.error or copy.left_out for copy in task.copies):
+        return state.transition(task, "retry", at)  # which refuses
+    copies = (replace(copy, error="", left_out=False, lost_files=()) for copy in task.copies)
+    state.put(_with_all(task, copies, at))
     return None
 
 
-def _without(state: ClusterState, task: Task, location: Location, *, delete: bool) -> Task:
-    """Return the task without this location. `delete`: its node has to delete the files."""
-    task = with_locations(task, [place for place in locations_of(task) if place != location])
-    if delete and location.key == task.id:
-        return msgspec.structs.replace(task, delete_on=location.node)
-    if delete:
-        state.note_removed(location.key, location.node)
-    return task
+def with_spec(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Task:
+    """Return a task that has its files with other `deliver_to` or `copies`."""
+    before, task = task.spec, replace(task, spec=spec, updated_at=at)
+    if spec.deliver_to == before.deliver_to:
+        return task
+    # The files stay with their downloader until they have reached the new target.
+    copies = (replace(copy, delivered=False, surplus=copy.surplus and not copy.original) for copy in task.copies)
+    task = _with_all(replace(task, delivery_due=True), copies, at)
+    return task if spec.deliver_to else replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
+
+
+def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
+    """Return the task without its delivery, and without the jobs of users unless `at_least` spares them."""
+    copies = (_without_job(copy) if copy.job >= at_least else copy for copy in task.copies)
+    return _with_all(replace(task, delivery_due=False), copies, at)
+
+
+def _without_job(copy: Copy) -> Copy:
+    return replace(copy, job=CopyJob.NONE, replaces="", error="")
+
+
+def _with(task: Task, copy: Copy, at: int) -> Task:
+    return _with_all(task, ({other.folder: other for other in task.copies} | {copy.folder: copy}).values(), at)
+
+
+def _with_all(task: Task, copies: Iterable[Copy], at: int) -> Task:
+    """Return the task with these copies, except those that have neither files nor a job."""
+    known = {copy.folder: copy for copy in task.copies}
+    kept = [
+        copy if copy == known.get(copy.folder) else replace(copy, changed_at=at)
+        for copy in copies
+        if copy.job or copy.state is not CopyState.WANTED
+    ]
+    kept.sort(key=lambda copy: (_BEST_FIRST.index(copy.state), copy.surplus, not copy.delivered))
+    return replace(task, copies=tuple(kept))
+
+
+def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> Outcome:
+    if task.state in INACTIVE or not command.job or command.folder == command.replaces:
+        return _OUTDATED
+    if command.job is CopyJob.DELIVERY and command.folder not in target_folders(task, folders_of(state.members)):
+        return _OUTDATED
+    copy = task.copy_in(command.folder) or Copy(folder=command.folder, state=CopyState.WANTED)
+    job, replaces = max(copy.job, command.job), command.replaces or copy.replaces
+    state.put(_with(task, replace(copy, job=job, replaces=replaces, surplus=False), at))
+    return None
+
+
+def _cancel_copy(state: ClusterState, task: Task, command: CancelCopy, at: int) -> Outcome:
+    if (copy := task.copy_in(command.folder)) and copy.job is command.job:
+        state.put(_with(task, _without_job(copy), at))
+    return None
+
+
+def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) -> Outcome:
+    known = task.copy_in(command.folder)
+    if command.expected != copy_hash(known) or command.manifest != (task.result.manifest if task.result else ""):
+        return _OUTDATED
+    if task.result is None and command.state is not CopyState.WANTED:
+        return _OUTDATED
+    before = known or Copy(folder=command.folder, state=CopyState.WANTED)
+    copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
+    if command.verified or command.state is CopyState.WANTED:
+        copy = replace(copy, verify=False)
+    if command.state is CopyState.DAMAGED and before.state is not CopyState.DAMAGED:
+        is_repeated = not set(command.lost_files).isdisjoint(before.lost_files)
+        copy = replace(
+            copy, lost_files=(*before.lost_files, *command.lost_files)[-MAX_LOST_FILES:], left_out=is_repeated
+        )
+    if command.arrived:
+        copy = replace(_without_job(copy), delivered=before.delivered or before.job is CopyJob.DELIVERY)
+        if replaced := task.copy_in(before.replaces):
+            task = _with(task, _surplus(replaced), at)
+        if before.state is not CopyState.STORED and (folder := folders_of(state.members).get(copy.folder)):
+            state.note(Kind.TASK_COPIED, folder.keeper(task).id, task=task)
+    state.put(_after_delivery(state, _with(task, copy, at), at))
+    return None
+
+
+def _surplus(copy: Copy) -> Copy:
+    # A copy with a job was asked for after the request that would drop it.
+    return replace(copy, surplus=copy.job < CopyJob.USER)
+
+
+def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
+    """Return the task as completed and its downloader's copy as surplus, if its delivery has just ended."""
+    if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders_of(state.members)):
+        return task
+    copies = (_surplus(copy) if copy.original and not copy.delivered else copy for copy in task.copies)
+    return replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
+
+
+def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, at: int) -> Outcome:
+    if (delivered := _after_delivery(state, task, at)) is not task:
+        state.put(delivered)
+    return None
+
+
+def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> Outcome:
+    if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
+        return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
+    state.put(_with(task, replace(copy, state=CopyState.DROPPING), at))
+    return None
+
+
+def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
+    if task.state is not TaskState.DELIVERING or copies_with_files(task, folders_of(state.members)):
+        return _OUTDATED
+    running = replace(without_files(state, task), state=TaskState.DOWNLOADING)
+    return failure_commands.fail(
+        state, running, Fail(task.id, task.attempt, FailureKind.NODE, 0, "failure.undelivered", 0), at
+    )
+
+
+def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:
+    if task.result is None:
+        return Refusal("invalid_transition", message("file_error.none", name=name_of(task), state=task.state))
+    state.put(_with_all(task, (replace(copy, verify=copy.state is not CopyState.WANTED) for copy in task.copies), at))
+    return None
 
 
 def _remove(state: ClusterState, task: Task, command: Remove, _at: int) -> Outcome:
-    for copy in state.copies_of(task.id):
-        state.drop(copy, delete_files_on=copy.node or "")
-    deletions = {task.id: task.delete_on}
-    if command.data or task.spec.copy_of is not None:  # a copy may be published, but not reported yet
-        deletions |= {place.key: place.node for place in task.locations} or {task.id: task.node or ""}
-    state.drop(task, delete_files_on=deletions.pop(task.id))
-    for key, node in deletions.items():
-        state.note_removed(key, node)
-    return None
-
-
-def files_deleted(state: ClusterState, command: FilesDeleted, _at: int) -> Outcome:
-    if (task := state.tasks.get(command.task)) is not None and task.delete_on:
-        state.put(msgspec.structs.replace(task, delete_on=""))
-    state.note_files_deleted(command.task)
+    state.drop(task, with_data=command.data)
     return None
 
 
@@ -137,13 +260,19 @@ def _use_origin(state: ClusterState, task: Task, command: UseOrigin, at: int) ->
 
 
 def _revoke_links(state: ClusterState, task: Task, _command: RevokeLinks, _at: int) -> Outcome:
-    state.put(msgspec.structs.replace(task, link_revision=task.link_revision + 1))
+    state.put(replace(task, link_revision=task.link_revision + 1))
     return None
 
 
 HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
+    WantCopy: _want_copy,
+    CancelCopy: _cancel_copy,
+    ReportCopy: _report_copy,
+    DropCopy: _drop_copy,
+    FinishDelivery: _finish_delivery,
+    LoseFiles: _lose_files,
+    Verify: _verify,
     Remove: _remove,
-    DropLocation: _drop_location,
     UseOrigin: _use_origin,
     RevokeLinks: _revoke_links,
 }

@@ -1,72 +1,111 @@
-"""Which nodes have the files of a completed task."""
+"""The download folders of the cluster, and what the copies of a task in them are good for."""
 
-import posixpath
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FileEntry, Location, Result, Task, TaskState, name_of
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Result, Task, TaskState
+from ariacluster_node.state.delivery_rules import targets
+
+HAS_FILES = (CopyState.STORED, CopyState.DROPPING, CopyState.AWAY)
+"""States of copies that have all files, as far as anybody knows."""
 
 
-class Holder(NamedTuple):
-    """A member that can read the files at `location`: they are its own, or in a download folder that it shares."""
+class Folder(NamedTuple):
+    """The nodes that have one download folder, those that can work in it first."""
 
-    member: Member
-    location: Location
+    members: list[Member]
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether no node has reached it for `node_timeout`."""
+        return _is_lost(self.members[0])
 
-def locations_of(task: Task) -> tuple[Location, ...]:
-    """Return where the files are stored. `task.node` and `task.result` describe the first location.
+    @property
+    def takes_files(self) -> bool:
+        return not any(_obstacles(self.members[0]))
 
-    Locations on removed nodes stay in the list, because such a node may join again.
-    """
-    if task.state is not TaskState.COMPLETED or task.node is None:
-        return ()
-    return task.locations or (Location(task.node, task.id, name_of(task)),)
-
-
-def holders_of(task: Task, members: Mapping[str, Member]) -> dict[str, Holder]:
-    """Return the members that have the files, by id: first those that stored them, then those that share their folders."""
-    owners = [Holder(members[place.node], place) for place in locations_of(task) if place.node in members]
-    holders = {holder.member.id: holder for holder in owners}
-    for owner, location in owners:
-        for member in members.values():
-            if member.shares_folder(owner):
-                holders.setdefault(member.id, Holder(member, location))
-    return holders
+    def keeper(self, task: Task) -> Member:
+        """Return the node that fetches, verifies and drops the task's copy here. Its downloader knows whether it seeds."""
+        return min(self.members, key=lambda member: (_obstacles(member), member.id != task.node))
 
 
-def sources_of(task: Task, members: Mapping[str, Member]) -> list[Member]:
-    """Return the members that can send the files: their holders, or the node that is downloading them."""
-    if task.state is TaskState.DOWNLOADING and task.node and task.node in members:
-        return [members[task.node]]
-    return [holder.member for holder in holders_of(task, members).values()]
+Folders = Mapping[str, Folder]
+"""By id. A folder without a member is missing; its copies stay in their tasks, because a node may join with it."""
 
 
-def stored_bytes(task: Task, members: Mapping[str, Member]) -> int:
-    """Return the disk space that the files take on all members together."""
-    return sum(task.result.total_bytes for place in locations_of(task) if task.result and place.node in members)
+def folders_of(members: Mapping[str, Member]) -> Folders:
+    folders: dict[str, Folder] = {}
+    for member in sorted(members.values(), key=lambda member: (_obstacles(member), member.id)):
+        if not member.witness:
+            folders.setdefault(member.folder, Folder([])).members.append(member)
+    return folders
 
 
-def result_at(task: Task, location: Location) -> Result:
-    """Return the task's result with the paths that the files have at this location."""
-    result = task.result or Result(total_bytes=0, file_count=0)
-    old, new = (posixpath.join(task.spec.dir, name) for name in (name_of(task), location.name))
-    if old == new:
-        return result
-    files = (
-        FileEntry(new + file.path[len(old) :], file.length) if f"{file.path}/".startswith(f"{old}/") else file
-        for file in result.files
-    )
-    return msgspec.structs.replace(result, files=tuple(files))
+def _is_lost(member: Member) -> bool:
+    return bool(member.lost_since) or member.folder_away
 
 
-def with_locations(task: Task, locations: Sequence[Location]) -> Task:
-    """Return the task with other locations, at least one."""
-    first = locations[0]
-    return msgspec.structs.replace(task, locations=tuple(locations), node=first.node, result=result_at(task, first))
+def _obstacles(member: Member) -> tuple[bool, bool, bool]:
+    return _is_lost(member), member.vote_released, member.drain_until is not None
+
+
+def copies_with_files(task: Task, folders: Folders) -> list[Copy]:
+    """Return the copies that can be read now, or when their node or disk is back."""
+    return [copy for copy in task.copies if copy.state in HAS_FILES and copy.folder in folders]
+
+
+def readers_of(task: Task, folders: Folders) -> list[Member]:
+    """Return the nodes that may have files of the task, those with the best copies first, or the one that downloads them."""
+    if task.state is TaskState.DOWNLOADING:
+        return [member for folder in folders.values() for member in folder.members if member.id == task.node]
+    copies = (copy for copy in task.copies if copy.state is not CopyState.WANTED and copy.folder in folders)
+    return [member for copy in copies for member in folders[copy.folder].members]
+
+
+def senders_of(task: Task, folders: Folders) -> list[Member]:
+    """Return those of `readers_of` that other nodes can fetch the files from now."""
+    away = {copy.folder for copy in task.copies if copy.state is CopyState.AWAY}
+    return [one for one in readers_of(task, folders) if not (_is_lost(one) or one.vote_released or one.folder in away)]
+
+
+def target_folders(task: Task, folders: Folders) -> list[str]:
+    """Return the folders that `deliver_to` names."""
+    return [name for name, folder in folders.items() if targets(task.spec.deliver_to, folder.members)]
+
+
+def is_delivered(task: Task, folders: Folders) -> bool:
+    """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now."""
+    delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)
+    return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
+
+
+def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
+    """Return whether the copy in `folder` may be deleted if those in `kept` are intact."""
+    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - {folder}
+    copy, count = task.copy_in(folder), task.spec.copies or 1
+    if copy is None or not copy.surplus or any(other.job is CopyJob.DELIVERY for other in task.copies):
+        return False
+    return isinstance(count, int) and stored >= set(kept) and len(set(kept)) >= max(1, count)
+
+
+def differing_paths(result: Result, paths: Sequence[str]) -> dict[int, str] | None:
+    """Return `Copy.paths` for a folder in which the files have these paths."""
+    pairs = enumerate(zip(result.files, paths, strict=False), 1)
+    return {number: path for number, (file, path) in pairs if path != file.path} or None
+
+
+def copy_hash(copy: Copy | None) -> int:
+    """Return a hash that changes with the copy."""
+    return int.from_bytes(blake2b(msgspec.msgpack.encode(copy), digest_size=7).digest())
+
+
+def stored_bytes(task: Task, folders: Folders) -> int:
+    """Return the disk space that the files take in all folders together."""
+    return task.result.total_bytes * len(copies_with_files(task, folders)) if task.result else 0
 
 
 def size_of(task: Task) -> int:

@@ -25,6 +25,7 @@ _STATE_ORDER = (
     TaskState.DOWNLOADING,
     TaskState.PAUSED,
     TaskState.FAILED,
+    TaskState.DELIVERING,
     TaskState.CANCELED,
     TaskState.COMPLETED,
 )
@@ -34,7 +35,8 @@ _STATE_ORDER = (
 def resolve_conflict(one: Task, other: Task) -> Task:
     """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
 
-    A completed task always wins. Otherwise the later attempt wins, and within one attempt the later state.
+    A completed task always wins, and then one that has its files. Otherwise the later attempt wins, and within
+    one attempt the later state.
     """
     return max(one, other, key=_precedence)
 
@@ -56,11 +58,12 @@ def has_valid_counters(task: Task) -> bool:
 def without_history(task: Task) -> Task:
     """Return the task without its long fields: the list of files, and all failures but the last."""
     result = msgspec.structs.replace(task.result, files=()) if task.result else None
-    return msgspec.structs.replace(task, result=result, failures=task.failures[-1:])
+    copies = tuple(msgspec.structs.replace(copy, paths=None, damage="", error="") for copy in task.copies)
+    return msgspec.structs.replace(task, result=result, copies=copies, failures=task.failures[-1:])
 
 
 def _precedence(task: Task) -> tuple[object, ...]:
-    done = task.state is TaskState.COMPLETED
+    done = task.state is TaskState.COMPLETED, task.result is not None
     # The encoded task breaks a tie, so that every node keeps the same one.
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
     return done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
@@ -91,7 +94,7 @@ def export_commands(state: ClusterState, cluster_id: str, *, recovered: bool = F
     removed = tuple(state.removed_ids.items())
     for start in range(0, len(removed), REMOVALS_PER_COMMAND):
         part = removed[start : start + REMOVALS_PER_COMMAND]
-        yield ImportRemovals(tuple(task for task, _ in part), {task: node for task, node in part if node})
+        yield ImportRemovals(tuple(task for task, _ in part), tuple(task for task, with_data in part if with_data))
     for task_id in state.order.values():
         yield ImportTask(state.tasks[task_id])
     closed = state.successor is not None

@@ -63,9 +63,6 @@ LOCAL_SERVER, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, WEB_PAGE = 100
 """Codes of the gateway: the server is on this machine, can't be reached, has a certificate that is not trusted, shares no
 TLS version with the node, or sends a web page instead of the file."""
 
-COPY_FAILED = 103
-"""Not a code of aria2: no node could send the files that the task copies."""
-
 FTP_REFUSED, NEEDS_FTPS = 21, 109
 """aria2's code for most refusals of an FTP server, and the gateway's if it demands TLS."""
 
@@ -132,7 +129,6 @@ CAUSES: dict[int, Cause] = {
     31: Cause(N, True, "failure.removed"),
     WRONG_CHECKSUM: Cause(C, True, "failure.checksum", restart=True),
     FILE_SYSTEM_LIMIT: Cause(N, True, "failure.file_system_limit"),
-    COPY_FAILED: Cause(O, True, "failure.copy"),
     RANGE_MISMATCH: Cause(O, True, "failure.range_mismatch", restart=True),
     FILE_CHANGED: Cause(O, True, "failure.partial_mismatch", restart=True),
     LOCAL_SERVER: Cause(L, False, "failure.local_server"),

@@ -65,7 +65,8 @@ class ProposalsPart(msgspec.Struct, frozen=True, tag="recent"):
 
 
 class RemovedPart(msgspec.Struct, frozen=True, tag="removed"):
-    rows: list[tuple[str, str]]
+    rows: list[tuple[str, bool | str]]
+    """Ids with their `ClusterState.removed_ids`. Older snapshots have the id of a node in place of True."""
 
 
 class HistoryPart(msgspec.Struct, frozen=True, tag="happened"):
@@ -86,7 +87,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     tasks: dict[str, Task]
     members: dict[str, Member]
     recent_proposals: dict[str, tuple[Outcome, ...]]
-    removed_ids: dict[str, str]
+    removed_ids: dict[str, bool]
     merged_clusters: dict[str, bool]
     command_version: int
     settings: ClusterSettings
@@ -170,7 +171,7 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
     for remembered in _batches(snapshot.recent_proposals.items()):
         yield ProposalsPart(remembered)
     for removed in _batches(snapshot.removed_ids.items()):
-        yield RemovedPart(removed)
+        yield RemovedPart([*removed])
     for entries in _batches(snapshot.events):
         yield HistoryPart(entries)
     for usage in snapshot.usage.values():  # a day can be as large as a part of the others
@@ -214,8 +215,8 @@ def restore(written: Iterable[Part]) -> ClusterState:
             case ProposalsPart(remembered) if not any(proposal in state.recent_proposals for proposal, _ in remembered):
                 state.recent_proposals.update(remembered)
             case RemovedPart(removed) if not any(task_id in state.removed_ids for task_id, _ in removed):
-                for task_id, node in removed:
-                    state.note_removed(task_id, node)
+                for task_id, with_data in removed:
+                    state.note_removed(task_id, bool(with_data))
             case HistoryPart(entries) if _continues(entries, state.history.entries):
                 state.history.entries.extend(entries)
             case UsagePart([usage]) if usage.day not in state.usage:

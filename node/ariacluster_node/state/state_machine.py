@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ariacluster.domain.task import LATEST_MS
 from ariacluster_node.state import cluster_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
-from ariacluster_node.state.commands import AttemptCommand, Command, FilesDeleted, Outcome, Proposal, Refusal, Submit
+from ariacluster_node.state.commands import AttemptCommand, Command, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
 
@@ -29,7 +29,6 @@ TASK_HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS
 
 HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
     Submit: task_commands.submit,
-    FilesDeleted: file_commands.files_deleted,
     **cluster_commands.HANDLERS,
 }
 

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import FINAL, NO_DATA, Task, TaskSpec, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import DOWNLOADED, FINAL, NO_DATA, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands
+from ariacluster_node.state import failure_commands, file_commands
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -38,8 +38,6 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
-from ariacluster_node.state.file_commands import add_location, original_of, source_for, without_files
-from ariacluster_node.state.file_locations import holders_of, size_of
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.system import credential_detection
@@ -63,12 +61,7 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
     except InvalidInput as error:
         return Refusal(error.code, error.message, field=error.field or "")
     size = spec.document.size if spec.document else 0
-    if spec.copy_of is None:
-        source = source_for(state, spec, reject_duplicate=command.reject_duplicate)
-    elif isinstance(original := original_of(state, spec.copy_of, spec.node or ""), Refusal):
-        return original
-    else:
-        source, size = original.id, size_of(original)
+    source = file_commands.source_for(state, spec) if command.reject_duplicate else ""
     if isinstance(source, Refusal):
         return source
     if len(state.tasks) >= MAX_TASKS or state.spec_bytes >= MAX_SPEC_BYTES:
@@ -172,36 +165,26 @@ def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
 
 def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Outcome:
     # An attempt that was released or paused may still complete the task.
-    if task.attempt != command.attempt or task.node is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+    if task.attempt != command.attempt or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     reason = task.reason if task.assigned_to else ""
     expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
     if expired:
         state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in expired}
     failure_commands.record_reachable(state, task, at)
-    return state.transition(
-        task,
-        "complete",
-        at,
-        result=command.result,
-        validator=command.validator or task.validator,
-        **NO_DATA,
-        not_before=0,
-        reason=reason,
-    ) or add_location(state, task.id)
+    task = msgspec.structs.replace(task, validator=command.validator or task.validator, reason=reason)
+    return file_commands.add_files(state, task, command.result, command.copy, at)
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
-    if not 0 < command.attempt <= task.attempt or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+    if not 0 < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if (member := state.members.get(command.node)) is None or not member.may_run(
         task.spec.node, task.spec.tags.items()
     ):
         return Refusal("conflict", message("refused.wrong_node", id=command.task, node=state.name_of(command.node)))
-    reason = message("released.completed", n=command.attempt)
-    return state.transition(
-        task, "complete", at, node=command.node, result=command.result, **NO_DATA, not_before=0, reason=reason
-    ) or add_location(state, task.id)
+    task = msgspec.structs.replace(task, node=command.node, reason=message("released.completed", n=command.attempt))
+    return file_commands.add_files(state, task, command.result, command.copy, at)
 
 
 def _withdraw(state: ClusterState, task: Task, command: Withdraw, at: int) -> Outcome:
@@ -233,9 +216,13 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         if spec_hash(task.spec) != command.expected_hash:
             return Refusal("conflict", message("refused.edited", id=command.task))
         due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
+        if task.result is not None:
+            return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
         return state.transition(task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts())
-    if task.state is TaskState.COMPLETED and not holders_of(task, state.members):
-        return state.transition(without_files(state, task), "redownload", at, **_reset_attempts())
+    if task.state in DOWNLOADED and file_commands.needs_download(state, task):
+        return state.transition(file_commands.without_files(state, task), "redownload", at, **_reset_attempts())
+    if task.result is not None:
+        return file_commands.retry_copies(state, task, at)
     return state.transition(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
 
 
@@ -247,8 +234,6 @@ def _forget_outages(state: ClusterState, task: Task) -> Outcome:
 
 
 def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcome:
-    if task.spec.copy_of is not None:
-        return Refusal("conflict", "file_error.copy_fixed")
     if command.expected_hash not in (0, spec_hash(task.spec)):
         return Refusal("conflict", message("refused.edited", id=command.task))
     spec = msgspec.structs.replace(credential_detection.with_links(task.spec, command.urls), document=None)
@@ -270,7 +255,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
     only_delivery = msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies) == new
-    if task.state in FINAL and not (task.state is TaskState.COMPLETED and only_delivery):
+    if (task.state in FINAL or task.result) and not (task.state in DOWNLOADED and only_delivery):
         return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
     if old == new:
         return None
@@ -278,6 +263,9 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("conflict", message("refused.edited", id=command.task))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
+    if task.state in DOWNLOADED:
+        state.put(file_commands.with_spec(state, task, new, at))
+        return None
     fields: dict[str, Any] = {
         "spec": new,
         "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),
@@ -295,7 +283,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
 
 
 def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:
-    if task.state in FINAL:
+    if task.state in FINAL or task.result:
         return Refusal("invalid_transition", message("refused.not_queued", id=command.task, state=task.state))
     position = max(-MAX_POSITION, min(command.position, MAX_POSITION))
     if position != task.queue_position:
@@ -319,6 +307,9 @@ def _reset_attempts() -> dict[str, Any]:
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
+    if task.state is TaskState.COMPLETED and (without_jobs := file_commands.without_jobs(task, at)) != task:
+        state.put(without_jobs)
+        return None
     return state.transition(task, "cancel", at, reason="", not_before=0, **NO_DATA)
 
 

@@ -6,10 +6,10 @@ from ariacluster_node.state.commands import (
     Assign,
     Cancel,
     Command,
-    Complete,
-    CompleteEarlier,
     Edit,
     Fail,
+    ImportTask,
+    LoseFiles,
     Move,
     Pause,
     Release,
@@ -29,8 +29,6 @@ KIND_BY_COMMAND: dict[type, Kind] = {
     Submit: Kind.TASK_SUBMITTED,
     Assign: Kind.TASK_ASSIGNED,
     Move: Kind.TASK_MOVED,
-    Complete: Kind.TASK_COMPLETED,
-    CompleteEarlier: Kind.TASK_COMPLETED,
     Pause: Kind.TASK_PAUSED,
     Resume: Kind.TASK_RESUMED,
     Retry: Kind.TASK_RETRIED,
@@ -62,15 +60,19 @@ NODE_KINDS = frozenset(
 def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind | None:
     """Return the kind of event that `command` caused by changing the task `before` to `after`; None if it is not worth
     an entry."""
+    if before and after and after.state is TaskState.COMPLETED is not before.state:
+        return None if isinstance(command, ImportTask) else Kind.TASK_COMPLETED
+    if isinstance(command, Cancel) and after and after.state is TaskState.COMPLETED:
+        return None
     if (kind := KIND_BY_COMMAND.get(type(command))) is not None:
         return kind
     assert before is None or after is None or before.id == after.id
     match command:
         case Start() if after is not None and (before is None or before.state is not after.state):
             return Kind.TASK_STARTED
-        case Fail() | Release() if after is not None and after.state is TaskState.FAILED:
+        case Fail() | LoseFiles() | Release() if after is not None and after.state is TaskState.FAILED:
             return Kind.TASK_FAILED
-        case Fail():
+        case Fail() | LoseFiles():
             return Kind.TASK_ATTEMPT_FAILED
         case Release(only_if_idle=True):
             return Kind.TASK_RELEASED
@@ -91,8 +93,6 @@ def note_of(command: Command, before: Task | None, after: Task | None) -> Note |
         return Note(
             kind, task, detail=", ".join(n for n in new.__struct_fields__ if getattr(old, n) != getattr(new, n))
         )
-    if kind is Kind.TASK_COMPLETED and task.locations:
-        return Note(Kind.TASK_COPIED, task, node=task.locations[-1].node)
     if kind not in NODE_KINDS:
         return Note(kind, task)
     return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")

@@ -1,11 +1,13 @@
-"""The files on this node's disk: staging folders, published files and uploaded documents.
+"""The files on this node's disk: staging folders, finished files with their manifests, and uploaded documents.
 
-Entry point: `staging.py`, which implements `interface.py`.
+Entry point: `staging.py`, which implements `interface.py` for downloads; `stored_files.py` for finished files.
 
 Invariants:
-- A finished file is renamed into place, never over an existing one. A receipt is written first, so that a crash in between
-  doesn't cause a second download.
-- Published files belong to the user, and are deleted only on request.
+- A finished file is renamed into place, never over an existing one. Its manifest is written first, so that a crash in
+  between doesn't cause a second download.
+- A path belongs to the file that was published there last.
+- One check decides whether a finished file is intact. Any other is the user's: it is not sent, overwritten or deleted.
+- A missing marker means that a disk is away, never that its files were deleted.
 - No path leads out of the download folder (`safe_paths.py`).
-- Several nodes can share a download folder, because each touches only its own staging folder.
+- Several nodes can share a download folder, because each writes only its own staging folder and journal.
 """

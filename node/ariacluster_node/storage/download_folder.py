@@ -1,16 +1,19 @@
 """The download folder: its layout, and whether it is mounted and writable. Blocking.
 
 The mount point of an unmounted disk is an ordinary folder, where downloads would fill the root disk. So the folder
-contains `.ariacluster/folder-ID`, and each node that uses it stores this name in its data folder.
+has a marker, `.ariacluster/folder/ID`, and each node that uses it stores this id in its data folder. A further disk below it
+gets a marker with its first file, and the folder records that in `.ariacluster/disks`.
 """
 
+import errno
 import os
 import re
 import secrets
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import structlog
@@ -18,44 +21,47 @@ import structlog
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import STAGING
 from ariacluster.messages import message
-from ariacluster_node.storage.safe_paths import DATA, real_folder, write_durably
+from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
+from ariacluster_node.system.concurrency import finish_in_thread
 
 log = structlog.get_logger()
+
+T = TypeVar("T")
 
 TASK_ID = re.compile(r"[0-9a-f]{16}")
 
 SAVED_FILE = "download-folder.json"
 """In the data folder."""
 
-_NAME = re.compile(r"folder-[0-9a-f]{16}")
+_MARKER, _DISKS = f"{STAGING}/folder", f"{STAGING}/disks"
+_ID = re.compile(r"[0-9a-f]{16}")
 _TEXT = b"Aria Cluster recognizes its download folder by the name of this file. Leave it here.\n"
 
 
 class _SavedMarkers(msgspec.Struct, frozen=True, kw_only=True):
-    """`markers`: the name of the marker by the path of the download folder. A node may go back to an earlier folder."""
+    """`markers`: the id of the marker by the path of the download folder. A node may go back to an earlier folder."""
 
     v: int = 1
     markers: dict[str, str]
 
 
 class Marker:
-    """The marker of the download folder `root`, in its folder `shared`; remembered in the file `saved_file`."""
+    """The marker of the download folder `root`, remembered in the file `saved_file`. `id`: empty until there is one."""
 
-    def __init__(self, root: Path, shared: Path, saved_file: Path) -> None:
+    def __init__(self, root: Path, saved_file: Path) -> None:
+        self.id = ""
         self._root = root
-        self._shared = shared
         self._saved_file = saved_file
-        self._name = ""
 
     def problem(self) -> str:
         """Return an error message if this is not the remembered folder, else an empty string.
 
         Raises `OSError` if it can't be checked, and `Unavailable` if the saved markers are damaged.
         """
-        if self._name and self._exists(self._name):
+        if self.id and _has_marker(self._root, self.id):
             return ""
-        self._name = self._load().get(str(self._root), "")
-        if not self._name or self._exists(self._name):
+        self.id = self._load().get(str(self._root), "")
+        if not self.id or _has_marker(self._root, self.id):
             return ""
         return message("storage.folder_replaced", folder=self._root)
 
@@ -64,40 +70,18 @@ class Marker:
         """The message for users who replaced the folder on purpose."""
         return message("storage.reset_marker", path=self._saved_file)
 
-    @property
-    def is_remembered(self) -> bool:
-        """Whether a marker was saved, as of the last check."""
-        return bool(self._name)
-
     def remember(self) -> None:
         """Remember the current folder, and create its marker if needed. Raises `OSError`."""
-        found = self._list()
-        name = found[0] if found else f"folder-{secrets.token_hex(8)}"
-        if not found:
-            write_durably(self._shared / name, _TEXT)
-        markers = self._load() | {str(self._root): name}
+        marker = _make_marker(self._root)
+        markers = self._load() | {str(self._root): marker}
         write_durably(
             self._saved_file, msgspec.json.format(msgspec.json.encode(_SavedMarkers(markers=markers))), mode=0o600
         )
-        self._name = name
-
-    def names(self) -> tuple[str, ...]:
-        """Return the markers of the folder: nodes that start at the same moment each make one. Raises like `problem`."""
-        return (self._name,) if self.problem() else tuple(self._list())
+        self.id = marker
 
     def earlier_folders(self) -> list[Path]:
         """Return the download folders that this node has used before. Raises like `problem`."""
         return [Path(path) for path in self._load() if Path(path).resolve() != self._root.resolve()]
-
-    def _list(self) -> list[str]:
-        return sorted(name for name in os.listdir(self._shared) if _NAME.fullmatch(name))
-
-    def _exists(self, name: str) -> bool:
-        try:
-            os.lstat(self._shared / name)
-        except (FileNotFoundError, NotADirectoryError):
-            return False
-        return True
 
     def _load(self) -> dict[str, str]:
         try:
@@ -112,13 +96,13 @@ class Marker:
 class DownloadFolder:
     """The folder `root` as one node uses it. Several nodes can share it; each has its own staging folder in it.
 
-    `saved_file`: file that records the folder's marker; None accepts any folder.
+    `saved_file`: file that records the folder's marker.
     """
 
-    def __init__(self, root: Path, node_id: str, saved_file: Path | None) -> None:
+    def __init__(self, root: Path, node_id: str, saved_file: Path) -> None:
         self.root = root
         self.staging = root / STAGING / node_id
-        self.marker = Marker(root, self.staging.parent, saved_file) if saved_file else None
+        self.marker = Marker(root, saved_file)
 
     def of_task(self, task_id: str) -> Path:
         if not TASK_ID.fullmatch(task_id):
@@ -134,24 +118,18 @@ class DownloadFolder:
 
     def has_staging(self) -> bool:
         """Return whether this node's staging folder exists. Raises `Unavailable` for symlinks or a replaced folder."""
-        if self.marker and (problem := self.marker.problem()):
+        if problem := self.marker.problem():
             raise Unavailable("storage.with_advice", problem=problem, advice=self.marker.advice)
         return real_folder(self.staging.parent) and real_folder(self.staging)
 
     def make_staging(self) -> None:
-        """Create this node's staging folder. Its parent gets the download folder's permissions, because nodes of other
-        users may share it.
-        """
-        if self.has_staging() and (self.marker is None or self.marker.is_remembered):
+        """Create this node's staging folder, and the marker of a new download folder."""
+        if self.has_staging() and self.marker.id:
             return
-        shared = self.staging.parent
         self.root.mkdir(parents=True, exist_ok=True)
-        with suppress(FileExistsError):
-            shared.mkdir()
-            with suppress(PermissionError):  # a file system without permissions
-                shared.chmod(stat.S_IMODE(self.root.stat().st_mode))
+        self.make_shared(self.staging.parent)
         self.staging.mkdir(exist_ok=True)
-        if self.marker and not self.marker.is_remembered:
+        if not self.marker.id:
             self.marker.remember()
             for root in self.marker.earlier_folders():
                 earlier = root / STAGING / self.staging.name
@@ -159,6 +137,75 @@ class DownloadFolder:
                     if any(earlier.glob(f"*/{DATA}/*")):
                         advice = "They start again in the new download folder. Delete this one to free the space."
                         log.warning("partial downloads left behind", folder=str(earlier), advice=advice)
+
+    def make_shared(self, folder: Path) -> None:
+        """Create a folder with the permissions of the download folder, because nodes of other users may share it."""
+        with suppress(FileExistsError):
+            folder.mkdir()
+            with suppress(PermissionError):  # a file system without permissions
+                folder.chmod(stat.S_IMODE(self.root.stat().st_mode))
+            sync_path(folder.parent)
+
+    def require_marker(self) -> str:
+        """Return the folder's id. Raises `Unavailable` if it is away."""
+        self.make_staging()
+        return self.marker.id
+
+    def check_disk(self, dir: str, *, may_be_new: bool = True) -> str:
+        """Return the folder in which the disk of `dir` has or gets its marker; empty for the download folder's own disk.
+
+        Raises `Unavailable` if that disk is away; unless it `may_be_new`, also if another one is mounted over it.
+        """
+        self.require_marker()
+        real = Path(os.path.realpath(self.root / dir)) if dir else None
+        if real is None or not real.is_relative_to(inside := self.root.resolve()):
+            return ""
+        known, top, is_new, above = self._disks(), "", False, inside
+        for part in real.relative_to(inside).parts:
+            here = above / part
+            place = os.fspath(here.relative_to(inside))
+            if markers := known.get(place):
+                if not any(_has_marker(here, marker) for marker in markers):
+                    raise Unavailable(
+                        "storage.disk_away", folder=self.root / place, path=self.root / _DISKS / markers[0]
+                    )
+                top, is_new = place, False
+            elif here.is_dir() and (_is_other_disk(above, here) or (is_new and not os.access(above, os.W_OK))):
+                top, is_new = place, True  # the top of a disk often belongs to root
+            above = here
+        if is_new and not may_be_new:
+            raise Unavailable("storage.disk_covered", folder=self.root / top)
+        return top
+
+    def add_disk(self, place: str) -> None:
+        """Give the disk at `place` a marker and remember it, unless that was done."""
+        if place and place not in self._disks():
+            self.make_shared(self.root / place / STAGING)
+            self.make_shared(self.root / _DISKS)
+            write_durably(self.root / _DISKS / _make_marker(self.root / place), os.fsencode(place))
+
+    def staging_for(self, dir: str) -> Path:
+        """Return this node's staging folder on the disk of `dir`, from which a rename reaches it. Raises like `check_disk`."""
+        if not (place := self.check_disk(dir)):
+            return self.staging
+        self.add_disk(place)
+        staging = self.root / place / STAGING / self.staging.name
+        staging.mkdir(exist_ok=True)
+        return staging
+
+    def stagings(self) -> list[Path]:
+        """Return this node's staging folders on all disks, whether they exist or not."""
+        return [self.staging, *(self.root / place / STAGING / self.staging.name for place in self._disks())]
+
+    def _disks(self) -> dict[str, list[str]]:
+        """Return the markers of further disks by their place."""
+        disks: dict[str, list[str]] = {}
+        with suppress(FileNotFoundError):
+            for marker in filter(_ID.fullmatch, os.listdir(self.root / _DISKS)):
+                place = os.fsdecode((self.root / _DISKS / marker).read_bytes())
+                if not {"", ".."} & set(place.split("/")):
+                    disks.setdefault(place, []).append(marker)
+        return disks
 
     def problem(self) -> str:
         try:
@@ -176,6 +223,56 @@ class DownloadFolder:
         except OSError as error:
             return message("health.folder_unusable", folder=str(self.root), error=error.strerror or str(error))
         return ""
+
+
+def _has_marker(place: Path, marker: str) -> bool:
+    try:
+        os.lstat(f"{place}/{_MARKER}/{marker}")
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def _make_marker(place: Path) -> str:
+    """Return the marker in `place`, which gets one if it has none. Nodes that start together agree: a folder can be renamed
+    only onto one that is missing or empty."""
+    marker = secrets.token_hex(8)
+    new = place / f"{_MARKER}-{marker}"
+    new.mkdir()
+    try:
+        write_durably(new / marker, _TEXT)
+        os.rename(new, place / _MARKER)
+        sync_path(new.parent)
+    except OSError:
+        remove(new)
+        if not (
+            found := sorted(filter(_ID.fullmatch, os.listdir(place / _MARKER))) if (place / _MARKER).is_dir() else []
+        ):
+            raise
+        return found[0]
+    return marker
+
+
+def _is_other_disk(above: Path, folder: Path) -> bool:
+    """Return whether no rename leads from a folder to one in it. Bind mounts have the same device number, but Linux refuses a
+    rename between them before it looks for the file."""
+    try:
+        os.rename(above / f"{STAGING}-none", folder / f"{STAGING}-none")
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return True
+    return above.stat().st_dev != folder.stat().st_dev
+
+
+async def in_thread(error_code: str, work: Callable[..., T], *arguments: object) -> T:
+    """Run the function in a thread, and convert system errors to `Unavailable`. If cancelled, wait for its end, because the
+    caller's next step may close, delete or reuse its files."""
+
+    def run() -> T:
+        with as_unavailable(error_code):
+            return work(*arguments)
+
+    return await finish_in_thread(run, in_slot=False)
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """The interface of the download folder, and the values that it takes and returns."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -9,13 +9,18 @@ import msgspec
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.task import Result
 
+BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
+"""Each block of a file has its own SHA-256."""
+
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
-    """Written to the staging folder before its files are published. After a crash between publishing and the commit of
-    `Complete`, the node reports the files from it and does not download them again."""
+    """What a download's manifest says about it. After a crash between publishing and the commit of `Complete`, the node
+    reports the files from it and does not download them again. `paths`: those of `result.files` in the folder `folder`."""
 
     attempt: int
     result: Result
+    folder: str = ""
+    paths: tuple[str, ...] = ()
 
 
 class StagingFolder(NamedTuple):
@@ -38,13 +43,15 @@ class OpenRequest(NamedTuple):
     discard_existing: bool
 
 
-class PartialFile(msgspec.Struct, frozen=True, gc=False):
-    """One file of a partial download: its path in the task's data folder, its size, and the segments (offset, length)
-    that are not holes."""
+class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file to transfer: its relative path, its size, and the segments (offset, length) that the source has. `modified`: ns
+    since the epoch, 0 if it doesn't matter. `digests`: of its first blocks, as far as they are known."""
 
     path: str
     size: int
     segments: tuple[tuple[int, int], ...]
+    modified: int = 0
+    digests: bytes = b""
 
     @property
     def length(self) -> int:
@@ -52,10 +59,11 @@ class PartialFile(msgspec.Struct, frozen=True, gc=False):
         return sum(length for _, length in self.segments)
 
 
-class Partial(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a partial download. aria2's control files come last, so that an incomplete transfer is never resumed."""
+class Listing(msgspec.Struct, frozen=True, kw_only=True):
+    """The files of a transfer, numbered from 1. Unless it `is_complete`, they are still being downloaded."""
 
-    files: tuple[PartialFile, ...]
+    files: tuple[ListedFile, ...]
+    is_complete: bool = True
 
     @property
     def length(self) -> int:
@@ -63,10 +71,55 @@ class Partial(msgspec.Struct, frozen=True, kw_only=True):
         return sum(file.length for file in self.files)
 
 
+class Source(Protocol):
+    """Where a transfer gets its files. Raises an `AriaClusterError` if it can't."""
+
+    async def listing(self) -> Listing:
+        """Return what the source has now."""
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        """Return the first bytes of the range, at least one."""
+
+    async def digests(self, number: int, first: int) -> bytes:
+        """Return the digests of one or more blocks of a complete file, from the block `first` on."""
+
+    def distrust(self) -> None:
+        """Note that a block has arrived damaged, and ask somebody else for it if possible."""
+
+
+class Incoming(Protocol):
+    """Where a transfer puts its files, by number. Raises `Unavailable` if the disk fails."""
+
+    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+        """Create the files that are missing, and return the length of each. `Unavailable` if the rest has no room."""
+
+    async def write(self, number: int, offset: int, data: bytes) -> None:
+        """Write bytes at or beyond the end of a file."""
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        """Return the first bytes of the range, at least one."""
+
+    async def digest(self, number: int, size: int, block: int) -> bytes:
+        """Return the digest of a block, as if the file were filled up to `size` with zeros."""
+
+    async def truncate(self, number: int, length: int) -> None:
+        """Cut a file to this length."""
+
+    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+        """Give the files their sizes and times, and sync them."""
+
+
+class StagedFile(NamedTuple):
+    """A file of a complete download: its `path` in the task's data folder, and the relative path that is its own `name`."""
+
+    path: str
+    name: str
+
+
 class PublishRequest(NamedTuple):
     """A completed download to publish, see `DownloadStorage.publish_all`. `content_hash`: see `StagingFolder`.
-    `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the final name of a
-    download that is one file; empty to keep the one that it has."""
+    `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the name that the user has
+    chosen for a download that is one file. `files`: empty for those of an earlier request."""
 
     task_id: str
     attempt: int
@@ -74,18 +127,7 @@ class PublishRequest(NamedTuple):
     content_hash: int | None = None
     seeding: bool = False
     name: str = ""
-
-
-class PublishedFile(NamedTuple):
-    """A published file; `path` is relative to the download folder. `length` (bytes) and `modified` (ns since the epoch) as of
-    its publication. `dir`: the task's folder, which other files may share. `available`: bytes that are there now, 0 if it was
-    moved or deleted."""
-
-    path: str
-    length: int
-    modified: int
-    dir: str = ""
-    available: int = 0
+    files: tuple[StagedFile, ...] = ()
 
 
 class DownloadStorage(Protocol):
@@ -104,8 +146,9 @@ class DownloadStorage(Protocol):
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
         """Call `open` for many tasks; return each result or error, in order."""
 
-    async def describe_partial(self, task_id: str) -> Partial | None:
-        """List the files of a partial download, None if nothing can be resumed. Nothing may write to them meanwhile."""
+    async def partial_source(self, task_id: str) -> Source | None:
+        """Return the files of a partial download with aria2's control files, None if nothing can be resumed. Nothing may write
+        to them meanwhile."""
 
     async def completed_bytes(self, task_id: str) -> int:
         """Return how many bytes of a partial download can be resumed. Nothing may write to it meanwhile."""
@@ -113,17 +156,12 @@ class DownloadStorage(Protocol):
     async def current_file_name(self, task_id: str) -> str | None:
         """Return the name of the partial file. None if there are several files or folders, or if it belongs to a torrent."""
 
-    async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
-        """Read bytes of a partial file. `Unavailable` if they do not exist."""
+    async def begin_receiving(self, task_id: str) -> Incoming:
+        """Empty the staging folder, and return the place for files from another node."""
 
-    async def begin_receiving(self, task_id: str, partial: Partial) -> None:
-        """Empty the staging folder and prepare it for the files of `partial`. `InvalidInput` if a path leads out of it."""
-
-    async def write(self, task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        """Write bytes of a file that is being received."""
-
-    async def finish_receiving(self, task_id: str, partial: Partial) -> None:
-        """Sync the received files to the disk, and only then add their control files."""
+    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
+        """Move the received files to their paths in the data folder, control files last. `InvalidInput` if a path leads out of
+        it. `checksum`: of a single file, as `TYPE=DIGEST`."""
 
     async def sync(self, request: PublishRequest) -> None:
         """Prepare to publish: record that the download is complete, sync it to the disk, and copy it to the disk of its
@@ -135,8 +173,8 @@ class DownloadStorage(Protocol):
         crash. Many tasks in one call need fewer disk syncs.
 
         Returns for each the receipt, or `Unavailable` if the disk failed; complete files stay and can be published later.
-        Publishes nothing if the disk lost data, or if another attempt was published before and the folder was not opened or
-        discarded since.
+        Publishes nothing if the disk lost data. If another attempt has published files, and the folder was not opened or
+        discarded since, the receipt is that attempt's.
         """
 
     async def is_intact(self, task_id: str) -> bool:
@@ -145,10 +183,6 @@ class DownloadStorage(Protocol):
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         """Delete the staging folders of tasks. Published files stay: they belong to the user. Unknown id: no-op. Returns
         None or `Unavailable` for each."""
-
-    async def delete_files(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        """Delete the published files of each task, and the folders of its own that are empty then. A file that was changed
-        since stays. Unknown id: no-op. Returns None or `Unavailable` for each."""
 
     async def problem(self) -> str:
         """Return why this node cannot download now (disk not mounted, folder not writable …), empty if it can."""

@@ -1,11 +1,9 @@
-"""Partial downloads on the disk: aria2's control files (.aria2), and reading and writing the files for a hand-off."""
+"""Partial downloads on the disk: aria2's control files (.aria2), and the files that belong to them."""
 
-import bisect
 import errno
+import hashlib
 import os
-import stat
 import struct
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -13,10 +11,11 @@ from typing import NamedTuple
 import structlog
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
-from ariacluster.domain.file_names import split_path
+from ariacluster.domain.file_names import fit, numbered, split_path
 from ariacluster.messages import message
-from ariacluster_node.storage.interface import Partial, PartialFile
-from ariacluster_node.storage.safe_paths import list_tree, real_folder, sync_path
+from ariacluster_node.storage.interface import ListedFile, Listing, StagedFile
+from ariacluster_node.storage.safe_paths import list_tree, open_regular, sync_path
+from ariacluster_node.storage.transfer import MAX_SEGMENTS
 
 log = structlog.get_logger()
 
@@ -29,21 +28,8 @@ VERSIONS = f"[METADATA]versions{SUFFIX}"
 MAX_CONTROL_BYTES = 64 << 20
 """Enough for half a billion pieces."""
 
-MAX_SEGMENTS = 1024
-"""Limit per file. Beyond it, small holes are transferred as data."""
-
-MAX_READ = 16 << 20
-"""Bytes in one read: they are held in memory."""
-
 _SMALL_HOLE = 64 << 10
 """Sending this many zeros is cheaper than another request."""
-
-INCOMING = "arriving"
-"""Folder for received control files until the transfer is complete."""
-
-MAX_FILES = 100_000
-MAX_FILE_BYTES = 1 << 50
-"""Bytes of one file."""
 
 _VERSION = 1
 _BLOCK = 16 << 10
@@ -151,7 +137,7 @@ def _last_set_bit(field: bytes, count: int) -> int:
 # -- sending ---------------------------------------------------------------------------------------------------------
 
 
-def describe(data: Path) -> Partial | None:
+def describe(data: Path) -> Listing | None:
     """Return the files in `data` that have a valid control file, with the control files last; None if there are none."""
     entries = {os.path.relpath(entry.path, data): entry for entry in list_tree(data)}
     controls = {path for path in entries if path.endswith(SUFFIX) and path.removesuffix(SUFFIX) in entries}
@@ -174,7 +160,7 @@ def describe(data: Path) -> Partial | None:
         return None
     if VERSIONS in entries and entries[VERSIONS].is_file():
         files.add(VERSIONS)
-    return Partial(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
+    return Listing(files=tuple(_file(data, path) for path in (*sorted(files), *sorted(valid_controls))))
 
 
 def resumable_name(data: Path | None) -> str | None:
@@ -188,59 +174,6 @@ def resumable_name(data: Path | None) -> str | None:
         return None
     with (data / (names[0] + SUFFIX)).open("rb") as file:
         return None if _has_info_hash(file.read(10)) else names[0]
-
-
-def read(data: Path, file: PartialFile, offset: int, length: int) -> bytes:
-    """Read a range of `file`. Raises `Unavailable` unless it is a regular file below `data` with the expected size."""
-    if not 0 <= length <= MAX_READ or offset < 0 or offset + length > file.size:
-        raise Unavailable("partial.read_range", path=file.path, most=str(MAX_READ))
-    path = _path_below(data, file.path)
-    with _RegularFile(path) as opened:
-        if opened.size != file.size:
-            raise Unavailable("partial.changed", path=file.path)
-        parts: list[bytes] = []
-        while length > 0 and (part := os.pread(opened.fd, length, offset)):
-            parts.append(part)
-            offset += len(part)
-            length -= len(part)
-    if length:
-        raise Unavailable("partial.short", path=file.path)
-    return b"".join(parts)
-
-
-def _path_below(data: Path, path: str) -> Path:
-    """Return `path` below `data`. Raises `Unavailable` if it is missing or leads through a symlink."""
-    try:
-        parts = split_path(path)
-    except InvalidInput as error:
-        raise Unavailable(error.message) from None
-    here = data
-    for part in parts[:-1]:
-        here = here / part
-        if not real_folder(here):
-            raise Unavailable("partial.missing", path=path)
-    return here / parts[-1]
-
-
-class _RegularFile:
-    """A regular file, open for reading, and its length."""
-
-    def __init__(self, path: Path) -> None:
-        try:
-            self.fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
-        except FileNotFoundError:
-            raise Unavailable("partial.missing", path=path.name) from None
-        status = os.fstat(self.fd)
-        self.size = status.st_size
-        if not stat.S_ISREG(status.st_mode):
-            os.close(self.fd)
-            raise Unavailable("partial.not_a_file", path=path.name)
-
-    def __enter__(self) -> "_RegularFile":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.close(self.fd)
 
 
 def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> str:
@@ -257,9 +190,10 @@ def _resume_problem(data: Path, path: str, files: set[str], *, single: bool) -> 
     return ""
 
 
-def _file(data: Path, path: str) -> PartialFile:
-    with _RegularFile(data / path) as opened:
-        return PartialFile(path=path, size=opened.size, segments=_merged(list(_segments(opened.fd, opened.size))))
+def _file(data: Path, path: str) -> ListedFile:
+    with open(open_regular(data, path), "rb", buffering=0) as file:
+        size = os.fstat(file.fileno()).st_size
+        return ListedFile(path, size, _merged(list(_segments(file.fileno(), size))))
 
 
 def _segments(fd: int, size: int) -> Iterator[tuple[int, int]]:
@@ -299,95 +233,35 @@ def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
 # -- receiving -------------------------------------------------------------------------------------------------------
 
 
-class PartialWriter:
-    """Receive a partial download into empty folders. Thread-safe. Nothing is written after `end`."""
-
-    def __init__(self, folder: Path, data: Path, partial: Partial) -> None:
-        self._folder = folder
-        self._data = data
-        self._partial = partial
-        controls = _control_files(partial)
-        self._paths: dict[str, Path] = {}
-        for number, file in enumerate(partial.files):
-            self._paths[file.path] = folder / INCOMING / str(number) if file.path in controls else data / file.path
-        self._files = {file.path: file for file in partial.files}
-        self._controls = [file for file in partial.files if file.path in controls]
-        self._received: dict[str, list[tuple[int, int]]] = {file.path: [] for file in partial.files}
-        self._lock = threading.Lock()
-        self._ended = False
-
-    def create_files(self) -> None:
-        """Create sparse files of the full size."""
-        room = os.statvfs(self._folder)
-        if room.f_bavail * room.f_frsize < self._partial.length:
-            raise Unavailable("partial.no_room", size=str(self._partial.length))
-        (self._folder / INCOMING).mkdir()
-        for file in self._partial.files:
-            path = self._paths[file.path]
-            path.parent.mkdir(parents=True, exist_ok=True)
-            fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o666)
-            try:
-                os.ftruncate(fd, file.size)
-            finally:
-                os.close(fd)
-
-    def write(self, file: PartialFile, offset: int, data: bytes) -> None:
-        if self._files.get(file.path) != file or offset < 0 or offset + len(data) > file.size:
-            raise Unavailable("partial.write_range", path=file.path)
-        with self._lock:
-            self._check_open()
-            fd = os.open(self._paths[file.path], os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-            try:
-                at, left = offset, memoryview(data)
-                while left:
-                    written = os.pwrite(fd, left, at)
-                    at, left = at + written, left[written:]
-            finally:
-                os.close(fd)
-            _add_span(self._received[file.path], offset, offset + len(data))
-
-    def finish(self, partial: Partial) -> None:
-        """Verify and sync the data, then move the control files into place."""
-        if partial != self._partial:
-            raise Unavailable("partial.other_transfer")
-        with self._lock:
-            self._check_open()
-            for file in self._partial.files:
-                if not all(
-                    _covers(self._received[file.path], start, start + length) for start, length in file.segments
-                ):
-                    raise Unavailable("partial.incomplete", path=file.path)
-                if self._paths[file.path].lstat().st_size != file.size:
-                    raise Unavailable("partial.wrong_length", path=file.path)
-            for file in self._controls:
-                single = self._files.get(file.path.removesuffix(SUFFIX))
-                _check_control_file(self._paths[file.path].read_bytes(), single.size if single else None)
-            self._ended = True
-            for file in self._partial.files:
-                sync_path(self._paths[file.path])
-            folders = {parent for file in self._partial.files for parent in _folders(self._data, file.path)}
-            for folder in folders:
-                sync_path(folder)
-            sync_path(self._folder)
-            for file in self._controls:
-                os.replace(self._paths[file.path], self._data / file.path)
-            for folder in folders:
-                sync_path(folder)
-            (self._folder / INCOMING).rmdir()
-
-    def end(self) -> None:
-        """Wait for running writes and reject later ones. Idempotent."""
-        with self._lock:
-            self._ended = True
-
-    def _check_open(self) -> None:
-        if self._ended:
-            raise Unavailable("partial.ended")
+def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) -> None:
+    """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`. Control files come last,
+    so that an incomplete download is never resumed."""
+    controls, sizes = _control_files(listing), {file.path: file.size for file in listing.files}
+    numbers = {file.path: str(number) for number, file in enumerate(listing.files, 1)}
+    for path in controls:
+        _check_control_file((incoming / numbers[path]).read_bytes(), sizes.get(path.removesuffix(SUFFIX)))
+    if checksum:
+        algorithm, _, expected = checksum.replace("-", "").partition("=")
+        with (incoming / "1").open("rb") as file:
+            if hashlib.file_digest(file, algorithm).hexdigest() != expected:
+                raise Unavailable("file_error.damaged", name=listing.files[0].path)
+    folders = {folder for path in numbers for folder in _folders(data, path)}
+    for paths in (numbers.keys() - controls, controls):
+        for path in paths:
+            (data / path).parent.mkdir(parents=True, exist_ok=True)
+            (data / path).touch(exist_ok=False)  # this disk may take two names for one
+            os.replace(incoming / numbers[path], data / path)
+            if not listing.files[int(numbers[path]) - 1].modified:
+                (data / path).touch()
+        for folder in folders:
+            sync_path(folder)
+    sync_path(data.parent)
+    incoming.rmdir()
 
 
-def check_listing(partial: Partial) -> None:
-    """Raise `InvalidInput` if another node's manifest has unsafe paths, inconsistent sizes or files that can't be resumed."""
-    if not 0 < len(partial.files) <= MAX_FILES:
+def check_listing(partial: Listing) -> None:
+    """Raise `InvalidInput` if another node's partial download has unsafe paths, or files that can't be resumed."""
+    if not (partial.files and partial.is_complete):
         raise _invalid(message("partial.file_count", count=str(len(partial.files))))
     controls = _control_files(partial)
     paths: set[str] = set()
@@ -401,14 +275,15 @@ def check_listing(partial: Partial) -> None:
         above.update(tops[:-1])
         if file.path not in controls and file.path != VERSIONS and not any(top + SUFFIX in controls for top in tops):
             raise _invalid(message("partial.no_control_file", path=repr(file.path)))
-        _check_lengths(file, MAX_CONTROL_BYTES if file.path in controls else MAX_FILE_BYTES)
+        if file.path in controls and file.size > MAX_CONTROL_BYTES:
+            raise _invalid(message("partial.too_large", path=repr(file.path), size=str(file.size), count="1"))
     if clash := above & paths:
         raise _invalid(message("partial.file_and_folder", path=repr(min(clash))))
     if controls == paths:
         raise _invalid("partial.only_control_files")
 
 
-def _control_files(partial: Partial) -> set[str]:
+def _control_files(partial: Listing) -> set[str]:
     """Return the files that are control files of other files or folders."""
     tops: set[str] = set()
     for file in partial.files:
@@ -416,17 +291,6 @@ def _control_files(partial: Partial) -> set[str]:
         tops.update("/".join(parts[: n + 1]) for n in range(len(parts)))
     named = {file.path for file in partial.files if file.path.endswith(SUFFIX)}
     return {path for path in named if path.removesuffix(SUFFIX) in tops}
-
-
-def _check_lengths(file: PartialFile, max_size: int) -> None:
-    if not 0 <= file.size <= max_size or len(file.segments) > MAX_SEGMENTS:
-        size, count = str(file.size), str(len(file.segments))
-        raise _invalid(message("partial.too_large", path=repr(file.path), size=size, count=count))
-    end = 0
-    for start, length in file.segments:
-        if start < end or length <= 0 or start + length > file.size:
-            raise _invalid(message("partial.segments", path=repr(file.path)))
-        end = start + length
 
 
 def _invalid(reason: str) -> InvalidInput:
@@ -439,15 +303,38 @@ def _folders(data: Path, path: str) -> list[Path]:
     return [data.joinpath(*parts[:n]) for n in range(len(parts) + 1)]
 
 
-def _add_span(spans: list[tuple[int, int]], start: int, end: int) -> None:
-    """Add [start, end) to `spans`, keeping them sorted and disjoint."""
-    first = bisect.bisect_left(spans, start, key=lambda span: span[1])
-    last = bisect.bisect_right(spans, end, key=lambda span: span[0])
-    if first < last:
-        start, end = min(start, spans[first][0]), max(end, spans[last - 1][1])
-    spans[first:last] = [(start, end)]
+# -- complete downloads ------------------------------------------------------------------------------------------------
 
 
-def _covers(spans: list[tuple[int, int]], start: int, end: int) -> bool:
-    at = bisect.bisect_right(spans, start, key=lambda span: span[0]) - 1
-    return at >= 0 and spans[at][1] >= end
+def finished_files(data: Path) -> tuple[StagedFile, ...]:
+    """Return the files of a complete download. Those whose names are not UTF-8 are renamed: the API can't represent them.
+
+    A file with a control file is left from an attempt with another name, unless all have one, due to `force-save` or
+    `select-file`.
+    """
+    entries = list(list_tree(data))
+    if _rename_non_utf8(entries):
+        entries = list(list_tree(data))
+    paths = [entry.path[len(os.path.join(data, "")) :] for entry in entries if entry.is_file(follow_symlinks=False)]
+    controls = {path for path in paths if path.endswith(SUFFIX) and ("/" not in path or _is_control_file(data / path))}
+    paths = [path for path in paths if path not in controls and not path.startswith("[METADATA]")]
+    paths = [path for path in paths if path.partition("/")[0] + SUFFIX not in controls] or paths
+    return tuple(StagedFile(path, path) for path in paths)
+
+
+def _is_control_file(path: Path) -> bool:
+    """Return whether the file begins like a control file: a torrent may have any file with such a name."""
+    with path.open("rb") as file:
+        return file.read(5) == b"\0\1\0\0\0"  # version 1, no unknown extensions
+
+
+def _rename_non_utf8(entries: list[os.DirEntry[str]]) -> int:
+    renamed = 0
+    for entry in reversed(entries):  # children before their folders
+        name = free = fit(os.fsencode(entry.name).decode(errors="replace"))
+        if name != entry.name:
+            renamed += 1
+            while os.path.lexists(path := os.path.join(os.path.dirname(entry.path), free)):
+                free = numbered(name, renamed := renamed + 1)
+            os.rename(entry.path, path)
+    return renamed

@@ -14,8 +14,8 @@ from ariacluster.domain.file_names import STAGING, portable, split_path
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
 
-FAT_TIME_STEP_NS = 2_000_000_000
-"""FAT keeps times in steps of two seconds."""
+FAT_TIME_STEP_NS, EXFAT_TIME_STEP_NS = 2_000_000_000, 10_000_000
+"""These file systems round times, but some only once the file has left their cache."""
 
 _FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _FILE = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -29,7 +29,7 @@ def parts_of(dir: str) -> tuple[str, ...]:
     pure = PurePosixPath(dir)
     if pure.is_absolute() or ".." in pure.parts or "\0" in dir:
         raise Unavailable("storage.folder_outside", folder=repr(dir))
-    if pure.parts[:1] == (STAGING,):
+    if STAGING in pure.parts:  # each disk has one
         raise Unavailable("storage.folder_reserved", folder=repr(dir))
     return pure.parts
 
@@ -107,8 +107,13 @@ def open_regular(root: Path, path: str) -> int:
 
 def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
     """Return whether it is a regular file with this length (bytes) and time (ns since the epoch)."""
-    same_time = abs(status.st_mtime_ns - modified) <= FAT_TIME_STEP_NS
-    return stat.S_ISREG(status.st_mode) and status.st_size == length and same_time
+    is_rounded = status.st_mtime_ns % EXFAT_TIME_STEP_NS == 0 and abs(status.st_mtime_ns - modified) <= FAT_TIME_STEP_NS
+    return stat.S_ISREG(status.st_mode) and status.st_size == length and (status.st_mtime_ns == modified or is_rounded)
+
+
+def fingerprint_of(status: os.stat_result) -> str:
+    """Return what changes with every write to a file, and with some other things: `chmod`, a hard link, a remount."""
+    return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}:{status.st_ino}"
 
 
 def _not_regular(root: Path, path: str) -> NotFound:

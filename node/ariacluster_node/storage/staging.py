@@ -4,22 +4,31 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster_node.storage import partial_downloads
-from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, as_unavailable
-from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
-from ariacluster_node.storage.partial_downloads import PartialWriter
-from ariacluster_node.storage.published_files import FileList, delete_published
-from ariacluster_node.storage.publisher import Publisher
-from ariacluster_node.storage.receipts import ReceiptBatches
-from ariacluster_node.storage.safe_paths import DATA, list_tree, remove, sync_path
+from ariacluster_node.storage.download_folder import SAVED_FILE, TASK_ID, DownloadFolder, in_thread
+from ariacluster_node.storage.finished_downloads import FinishedDownloads
+from ariacluster_node.storage.interface import (
+    Incoming,
+    Listing,
+    OpenRequest,
+    PublishRequest,
+    Receipt,
+    Source,
+    StagingFolder,
+)
+from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.publisher import Publisher, attempt
+from ariacluster_node.storage.safe_paths import DATA, list_tree, remove
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
-_DISCARDED = "gone"
-"""Name of the data folder while it is being removed."""
+_ARRIVING = "arriving"
+"""Beside the data folder: the files from another node, until they are complete."""
 
 T = TypeVar("T")
 W = TypeVar("W", OpenRequest, str)
@@ -48,21 +57,22 @@ class TaskLocks:
 
 
 class LocalDownloadStorage:
-    """Implement `DownloadStorage`. `saved_file`: see `DownloadFolder`. `published`: the list of published files, if any."""
+    """Implement `DownloadStorage` in the download folder `root`. `files`: its finished files. Call `close` in the end."""
 
-    def __init__(
-        self, root: Path, node_id: str, saved_file: Path | None = None, published: FileList | None = None
-    ) -> None:
+    def __init__(self, root: Path, node_id: str, data_folder: Path, node_name: str = "") -> None:
         self.root = root.absolute()
-        self._folder = DownloadFolder(self.root, node_id, saved_file)
-        self._published = published
-        self._writers: dict[str, PartialWriter] = {}
+        self._folder = DownloadFolder(self.root, node_id, data_folder / SAVED_FILE)
         self._task_locks = TaskLocks()
-        self._receipts = ReceiptBatches(self._folder.staging)
-        self._publisher = Publisher(self._folder, self._receipts, published)
+        self._manifests = Manifests(self._folder, data_folder)
+        self._publisher = Publisher(self._folder, self._manifests)
+        self._finished = FinishedDownloads(self._folder, self._manifests, self._publisher)
+        self.files = StoredFiles(self._folder, self._manifests, self._publisher, node_name or node_id)
+
+    def close(self) -> None:
+        self._manifests.close()
 
     async def list_staging(self) -> dict[str, StagingFolder]:
-        return await _in_thread("storage.cannot_read", self._list_staging)
+        return await in_thread("storage.cannot_read", self._list_staging)
 
     async def open(self, task_id: str, *, discard_existing: bool) -> Path:
         [folder] = await self.open_all([OpenRequest(task_id, discard_existing)])
@@ -71,173 +81,129 @@ class LocalDownloadStorage:
         return folder
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
-        ids = [request.task_id for request in requests]
-        return await self._for_each(
-            requests, ids, "storage.cannot_prepare", lambda one: self._open(one.task_id, one.discard_existing)
-        )
+        return await self._for_each(requests, [one.task_id for one in requests], "storage.cannot_prepare", self._open)
 
-    async def describe_partial(self, task_id: str) -> Partial | None:
-        return await _in_thread("storage.cannot_read", lambda: self._partial(task_id))
+    async def partial_source(self, task_id: str) -> Source | None:
+        def describe() -> Source | None:
+            listing = partial_downloads.describe(data) if (data := self._folder.data_of(task_id)) else None
+            return FolderSource(data, listing) if data and listing else None
+
+        return await in_thread("storage.cannot_read", describe)
 
     async def completed_bytes(self, task_id: str) -> int:
-        return await _in_thread(
+        return await in_thread(
             "storage.cannot_read", lambda: partial_downloads.completed_bytes(self._existing_data(task_id))
         )
 
     async def current_file_name(self, task_id: str) -> str | None:
-        return await _in_thread(
+        return await in_thread(
             "storage.cannot_read", lambda: partial_downloads.resumable_name(self._folder.data_of(task_id))
         )
 
-    async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
-        return await _in_thread(
-            "storage.cannot_read", lambda: partial_downloads.read(self._existing_data(task_id), file, offset, length)
-        )
+    async def begin_receiving(self, task_id: str) -> Incoming:
+        incoming = (await self.open(task_id, discard_existing=True)).with_name(_ARRIVING)
+        await in_thread("storage.cannot_prepare", incoming.mkdir)
+        return IncomingFiles(incoming)
 
-    async def begin_receiving(self, task_id: str, partial: Partial) -> None:
-        await asyncio.to_thread(partial_downloads.check_listing, partial)
-        [error] = await self._for_each(
-            [task_id], [task_id], "storage.cannot_prepare", lambda _: self._receive(task_id, partial)
-        )
-        if error:
-            raise error
+    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
+        def arrange() -> None:
+            data = self._existing_data(task_id)
+            partial_downloads.arrange(data.with_name(_ARRIVING), data, listing, checksum)
 
-    async def write(self, task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        writer = self._writer_of(task_id)
-        await _in_thread("storage.cannot_write", lambda: writer.write(file, offset, data))
-
-    async def finish_receiving(self, task_id: str, partial: Partial) -> None:
-        writer = self._writer_of(task_id)
-        # Outside the lock, because syncing can take long.
-        await _in_thread("storage.cannot_write", lambda: writer.finish(partial))
-        if self._writers.get(task_id) is writer:
-            del self._writers[task_id]
+        await in_thread("storage.cannot_write", arrange)
 
     async def sync(self, request: PublishRequest) -> None:
-        try:
-            await _in_thread("storage.cannot_write", lambda: self._publisher.sync(request))
-        except asyncio.CancelledError:
-            self._publisher.stop_copy(request.task_id)
-            raise
+        if await in_thread("storage.cannot_write", self._finished.sync, request) and request.dir:
+            await self._finished.copy_to_disk(request)
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        return await asyncio.to_thread(self._publish_all, requests)
+        results: dict[str, Receipt | Unavailable] = {}
+        dirs = {request.dir for request in requests} - {""}
+        places = await asyncio.to_thread(self._places_of, dirs) if dirs else {}
+        for request in (request for request in requests if places.get(request.dir)):
+            try:
+                await self.sync(request)
+            except AriaClusterError as error:
+                results[request.task_id] = Unavailable(error.message)
+        ready = [request for request in requests if request.task_id not in results]
+        try:
+            published = await in_thread("storage.cannot_publish", self._publish_all, ready) if ready else []
+        except Unavailable as error:
+            published = [error for _ in ready]
+        results |= {request.task_id: result for request, result in zip(ready, published, strict=True)}
+        return [results[request.task_id] for request in requests]
 
     async def is_intact(self, task_id: str) -> bool:
-        return await _in_thread("storage.cannot_read", lambda: self._publisher.is_intact(task_id))
+        manifest = await in_thread("storage.cannot_read", self._finished.receipt_of, task_id)
+        return manifest is not None and not manifest.moves and not (await self.files.look(manifest.id)).faults
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        gone: list[str] = []
-
-        def discard(task_id: str) -> None:
-            self._discard(task_id)
-            gone.append(task_id)
-
-        return await self._for_each(
-            task_ids, task_ids, "storage.cannot_delete", discard, lambda: self._receipts.note_removed(gone)
-        )
-
-    async def delete_files(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._delete_files)
+        return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._discard)
 
     async def problem(self) -> str:
         return await asyncio.to_thread(self._folder.problem)
 
-    async def markers(self) -> tuple[str, ...]:
-        """Return the names by which nodes recognize this folder; none if they cannot be read."""
-        try:
-            return await asyncio.to_thread(self._folder.marker.names) if self._folder.marker else ()
-        except (OSError, Unavailable):
-            return ()
-
     async def is_missing(self) -> bool:
         """Return whether the folder is missing or was replaced. False if that can't be determined."""
         try:
-            return self._folder.marker is not None and bool(await asyncio.to_thread(self._folder.marker.problem))
+            return bool(await asyncio.to_thread(self._folder.marker.problem))
         except (OSError, Unavailable):
             return False
 
-    async def _stop_writers(self, task_id: str) -> None:
-        """Stop transfers and copies. Runs outside the lock, because they may be syncing."""
-        if task_id in self._writers or self._publisher.is_copying(task_id):
-            await asyncio.to_thread(self._end_writing, task_id)
-
     async def _for_each(
-        self,
-        jobs: Sequence[W],
-        task_ids: Sequence[str],
-        error_code: str,
-        do: Callable[[W], T],
-        finish: Callable[[], None] = lambda: None,
+        self, jobs: Sequence[W], task_ids: Sequence[str], error_code: str, do: Callable[[W, bool], T]
     ) -> list[T | Unavailable]:
-        """Run the function for each item in one thread, and then `finish`."""
-        for task_id in task_ids:
-            await self._stop_writers(task_id)
-
-        def run_one(task_id: str, job: W) -> T | Unavailable:
-            try:
-                with as_unavailable(error_code):
-                    return do(job)
-            except Unavailable as error:
-                return error
+        """Run the function for each item in one thread. It also gets whether the task may have a receipt."""
 
         def run_batch() -> list[T | Unavailable]:
             with self._task_locks.of(task_ids):
-                self._folder.has_staging()  # refuses while the disk is not mounted: its files would count as deleted
-                results = list(map(run_one, task_ids, jobs))
-                finish()
-            return results
+                with self._manifests.current():  # refuses while the disk is not mounted
+                    known = [bool(self._manifests.heads_of(task_id)) for task_id in task_ids]
+                return [attempt(error_code, do, *one) for one in zip(jobs, known, strict=True)]
 
         try:
-            return await _in_thread(error_code, run_batch)
+            return await in_thread(error_code, run_batch)
         except Unavailable as error:
             return [error for _ in jobs]
+
+    def _places_of(self, dirs: Collection[str]) -> dict[str, str | Unavailable]:
+        return {dir: attempt("storage.cannot_read", self._folder.check_disk, dir) for dir in dirs}
 
     def _list_staging(self) -> dict[str, StagingFolder]:
         if not self._folder.has_staging():
             return {}
-        self._receipts.load()
         found = {}
-        for name in sorted(os.listdir(self._folder.staging)):
-            if TASK_ID.fullmatch(name):
-                with self._task_locks.of((name,)):
-                    found[name] = self._publisher.inspect(name)
+        for name in filter(TASK_ID.fullmatch, sorted(os.listdir(self._folder.staging))):
+            with self._task_locks.of((name,)):
+                found[name] = self._finished.inspect(name)
+        for staging in self._folder.stagings()[1:]:
+            with suppress(OSError):  # its disk was away when these tasks ended
+                for name in filter(TASK_ID.fullmatch, set(os.listdir(staging)) - found.keys()):
+                    remove(staging / name)
         return found
 
-    def _open(self, task_id: str, discard_existing: bool) -> Path:
-        folder = self._folder.of_task(task_id)
-        if self._create_folder(task_id, folder):
-            self._publisher.forget(task_id)
-            return folder / DATA
-        self._folder.data_of(task_id)  # rejects symlinks
-        self._end_writing(task_id)
-        if discard_existing or self._publisher.has_lost_data(task_id) or self._receipts.get(task_id):
-            self._discard(task_id)
-        self._receipts.invalidate(task_id)
-        self._publisher.forget(task_id)
-        self._publisher.remove_leftovers(task_id)
-        remove(folder / partial_downloads.INCOMING)  # left by an unfinished transfer
+    def _open(self, request: OpenRequest, has_receipt: bool) -> Path:
+        task_id, folder = request.task_id, self._folder.of_task(request.task_id)
         data = folder / DATA
-        self._folder.make_staging()
-        for path in (folder, data):  # not the parents: their disk may have been unmounted
-            path.mkdir(exist_ok=True)
-        _remove_unresumable_files(data)
-        return data
-
-    def _create_folder(self, task_id: str, folder: Path) -> bool:
-        """Create the task's folder if it has none. This is the usual case and needs no further checks."""
-        if self._receipts.is_stored(task_id):
-            return False
+        # The receipt would apply to the new download after a crash.
+        if has_receipt and self._finished.receipt_of(task_id):
+            self._discard(task_id, has_receipt)
+            if receipt := self._finished.receipt_of(task_id):
+                self._publisher.abandon(receipt)
         try:
             os.mkdir(folder)
-        except (FileExistsError, FileNotFoundError):
-            return False
-        os.mkdir(folder / DATA)
-        return True
-
-    def _partial(self, task_id: str) -> Partial | None:
-        data = self._folder.data_of(task_id)
-        return partial_downloads.describe(data) if data else None
+        except FileExistsError:
+            self._folder.data_of(task_id)  # rejects symlinks
+            if request.discard_existing or self._finished.has_lost_data(task_id):
+                self._discard(task_id, has_receipt=False)
+            remove(folder / _ARRIVING)  # left by an unfinished transfer
+            for path in (folder, data):  # not the parents: their disk may have been unmounted
+                path.mkdir(exist_ok=True)
+            _remove_unresumable_files(data)
+        else:
+            os.mkdir(data)
+        self._finished.forget(task_id)
+        return data
 
     def _existing_data(self, task_id: str) -> Path:
         data = self._folder.data_of(task_id)
@@ -245,54 +211,24 @@ class LocalDownloadStorage:
             raise Unavailable("storage.no_files", id=task_id, folder=self.root)
         return data
 
-    def _receive(self, task_id: str, partial: Partial) -> None:
-        self._folder.data_of(task_id)  # rejects symlinks
-        self._discard(task_id)
-        self._receipts.invalidate(task_id)
-        folder = self._folder.of_task(task_id)
-        self._folder.make_staging()
-        folder.mkdir(exist_ok=True)
-        (folder / DATA).mkdir()
-        writer = PartialWriter(folder, folder / DATA, partial)
-        writer.create_files()
-        self._writers[task_id] = writer
-
-    def _writer_of(self, task_id: str) -> PartialWriter:
-        if task_id not in self._writers:
-            raise Unavailable("storage.not_receiving", id=task_id)
-        return self._writers[task_id]
-
     def _publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         with self._task_locks.of([request.task_id for request in requests]):
-            return self._publisher.publish_all(requests)
+            return self._finished.publish_all(requests)
 
-    def _end_writing(self, task_id: str) -> None:
-        """Wait for cancelled writes before the folder is used. Call it again under the lock, for writes that just started."""
-        if writer := self._writers.pop(task_id, None):
-            writer.end()
-        self._publisher.end_copy(task_id)
-
-    def _delete_files(self, task_id: str) -> None:
-        if self._published is not None:
-            delete_published(self.root, self._published.of(task_id))
-            self._published.forget(task_id)
-
-    def _discard(self, task_id: str) -> None:
+    def _discard(self, task_id: str, has_receipt: bool) -> None:
         folder = self._folder.of_task(task_id)
-        self._end_writing(task_id)
-        self._publisher.forget(task_id)
         if folder.is_symlink():
             folder.unlink()
             return
-        data = folder / DATA
-        if not _remove_if_empty(folder, data):
-            if data.is_dir() and not data.is_symlink() and self._publisher.has_pending_renames(task_id, data):
-                # A receipt is invalid without the data folder, so leftovers of a crash after this are not published.
-                remove(folder / _DISCARDED)
-                os.rename(data, folder / _DISCARDED)
-                sync_path(folder)
-            self._publisher.remove_leftovers(task_id)
-            remove(folder)
+        self._finished.forget(task_id)
+        if _remove_if_empty(folder, folder / DATA):
+            return
+        receipt = self._finished.receipt_of(task_id) if has_receipt else None
+        if receipt and receipt.moves:
+            self._publisher.abandon(receipt)
+        with self.files.unlinking(receipt.id) if receipt else nullcontext():
+            for staging in reversed(self._folder.stagings()):
+                remove(staging / task_id)
 
 
 def _remove_if_empty(folder: Path, data: Path) -> bool:
@@ -318,13 +254,3 @@ def _remove_unresumable_files(data: Path) -> None:
         path = Path(entry.path)
         if path not in kept and not (path.is_dir() and any(path.iterdir())):
             remove(path)
-
-
-async def _in_thread(error_code: str, work: Callable[[], T]) -> T:
-    """Run the function in a thread, and convert system errors to `Unavailable`."""
-
-    def run() -> T:
-        with as_unavailable(error_code):
-            return work()
-
-    return await asyncio.to_thread(run)

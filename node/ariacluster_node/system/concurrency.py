@@ -100,10 +100,10 @@ async def holding_thread_slot() -> AsyncIterator[None]:
             thread_slot.reset(token)
 
 
-async def finish_in_thread(work: Callable[..., T], *arguments: object) -> T:
+async def finish_in_thread(work: Callable[..., T], *arguments: object, in_slot: bool = True) -> T:
     """Like `asyncio.to_thread`, but in the client's `thread_slot`. If cancelled, wait for the end of the work: a thread can't
     be stopped, so a client could otherwise get around its limits by hanging up."""
-    async with holding_thread_slot():
+    async with holding_thread_slot() if in_slot else nullcontext():
         future = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
         try:
             return await asyncio.shield(future)

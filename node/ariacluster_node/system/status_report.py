@@ -46,6 +46,10 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     spares: dict[str, int] = {}
     """Bytes that the node has of tasks that started over elsewhere; see `Task.spare_nodes`."""
     agreed_time: int = 0
+    copies: dict[str, Progress] = {}
+    """By task: its files that arrive from other nodes, or that are being verified."""
+    undeleted: str = ""
+    """Why the node can't delete the files of a removed task, or empty."""
 
     def progress_of(self, task: str, attempt: int) -> Progress | None:
         """Return the progress of this attempt, if reported."""

@@ -1,37 +1,37 @@
 """Show, edit, pause, move, relink and remove single tasks. Responses include the caller's own changes."""
 
 from collections.abc import Iterable, Iterator
-from secrets import token_hex
 
 import msgspec
 
 from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import FINAL, Task, TaskState, name_of, spec_hash
+from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of, spec_hash
 from ariacluster.messages import message
 from ariacluster.protocol.requests import RelinkRequest, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import LocationResource, TaskResource
+from ariacluster.protocol.resources import TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.files import copy_placement
+from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import can_keep, location_resource, offline_message, task_resource
-from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Submit
-from ariacluster_node.state.file_locations import holders_of, locations_of, size_of, stored_bytes
+from ariacluster_node.state.api_resources import can_keep, task_resource
+from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Verify, WantCopy
+from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.submit import Submissions
 
-ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel]] = {
+ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify]] = {
     "pause": Pause,
     "resume": Resume,
     "retry": Retry,
     "cancel": Cancel,
+    "verify": Verify,
 }
 
 MIN_PREFIX = 4
@@ -66,21 +66,28 @@ class TaskActions:
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
-        """Pause, resume, retry or cancel a task."""
+        """Pause, resume, retry, cancel or verify a task."""
         if action not in ACTIONS:
             raise NotFound(
                 "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])
             )
         task = self.find(task_id)
+        if action == "retry":
+            await self.refresh_copies([task.id])
         await self._replica.change(ACTIONS[action](task.id))
         return self.show(task.id)
 
-    async def move(self, task_id: str, target: Member) -> TaskResource:
+    async def refresh_copies(self, task_ids: Iterable[str]) -> None:
+        """Have the files of these tasks checked: a user may have deleted them."""
+        await self._submissions.refresh_copies(task_ids)
+
+    async def move(self, task_id: str, target: Member, source: Member | None = None) -> TaskResource:
         """Move a task to another node, with its partial files if they are reachable. Raises `Conflict` if the task
-        can't run there. Needs recent status reports. For a completed task, see `copy`."""
+        can't run there. Needs recent status reports. The files of a completed task leave `source`, by default
+        their first location, once they have arrived."""
         task = self.find(task_id)
-        if task.state is TaskState.COMPLETED:
-            return await self.copy(task.id, target, move=True)
+        if task.result is not None:
+            return await self.copy(task.id, target, replaces=self._folder_to_leave(task, target, source))
         for tries_left in reversed(range(MOVE_ATTEMPTS)):
             task = self.find(task.id)
             self._check_move(task, target)
@@ -100,14 +107,17 @@ class TaskActions:
                     raise
         return self.show(task.id)
 
-    async def copy(self, task_id: str, target: Member, *, move: bool = False) -> TaskResource:
-        """Copy the files of a completed task to `target`, and return the task that does so. `move`: delete them at their
-        first location afterwards."""
-        task, copy_id = self.find(task_id), token_hex(8)
+    async def copy(self, task_id: str, target: Member, *, replaces: str = "") -> TaskResource:
+        """Have `target` get the files of a completed task, or check and repair those that it has. `replaces`: see `Copy`."""
+        task = self.find(task_id)
         if task.state is not TaskState.COMPLETED:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
-        await self._replica.change(Submit(copy_id, copy_placement.copy_spec(task, target.id, move=move)))
-        return self.show(copy_id if copy_id in self._replica.state.tasks else task.id)
+        if target.witness:
+            raise Conflict("file_error.witness", node=target.name)
+        if not any(copy.folder in folders_of(self._replica.state.members) for copy in task.copies):
+            raise Conflict("file_error.node_removed")
+        await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
+        return self.show(task.id)
 
     async def relink(self, task_id: str, request: RelinkRequest) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
@@ -142,12 +152,10 @@ class TaskActions:
         await self._replica.change(Remove(task.id, data))
         if not data or task.result is None:
             return f"Task {task.id} removed"
-        state, size = self._replica.state, format_size(task.result.total_bytes)
+        folders, size = folders_of(self._replica.state.members), format_size(task.result.total_bytes)
         sentences = [
-            f"{state.name_of(place.node)} deletes its files ({size})"
-            + ("." if self._reachable(place.node) else " as soon as it is back.")
-            for place in locations_of(task)
-            if place.node in state.members
+            f"{node.name} deletes its files ({size})" + ("." if self._reachable(node.id) else " as soon as it is back.")
+            for node in (folders[copy.folder].keeper(task) for copy in copies_with_files(task, folders))
         ]
         return " ".join([f"Task {task.id} removed.", *sentences])
 
@@ -166,14 +174,28 @@ class TaskActions:
 
     def show(self, task_id: str) -> TaskResource:
         """Return the task as an API resource."""
-        return self._resource(self.find(task_id), self._names(), self._candidates())
+        return next(self.resources([self.find(task_id)]))
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
         names, candidates = self._names(), self._candidates()
-        return (self._resource(task, names, candidates) for task in tasks)
+        copies = CopyResources(self._replica.state, candidates, self._clock.now())
+        return (self._resource(task, names, candidates, copies) for task in tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
+
+    def _folder_to_leave(self, task: Task, target: Member, source: Member | None) -> str:
+        """Return the folder that the files of a completed task leave. Raises `Conflict` if they can't."""
+        held = [copy.folder for copy in copies_with_files(task, folders_of(self._replica.state.members))]
+        if source is not None and source.folder not in held:
+            raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")
+        folder = source.folder if source else next((one for one in held if one != target.folder), "")
+        if folder == target.folder or held == [target.folder]:
+            raise Conflict("file_error.same_node", node=target.name)
+        count = task.spec.copies or 1
+        if not isinstance(count, int) or (target.folder in held and len(held) <= count):
+            raise Conflict("file_error.needed", name=name_of(task))
+        return folder
 
     def _check_move(self, task: Task, target: Member) -> None:
         """Raise an error if the task can't move to `target`."""
@@ -216,22 +238,15 @@ class TaskActions:
     def _reachable(self, node: str | None) -> bool:
         return node in self._replica.state.members and self._node_status.view(node).online
 
-    def _resource(self, task: Task, names: dict[str, str], candidates: list[placement.Candidate]) -> TaskResource:
+    def _resource(
+        self, task: Task, names: dict[str, str], candidates: list[placement.Candidate], copies: CopyResources
+    ) -> TaskResource:
         state, progress = self._replica.state, self._node_status.progress(task.node, task.id)
-        reason = self._reason(task, progress, candidates)
-        if task.state is not TaskState.COMPLETED:
-            return task_resource(task, progress, names, self._copy_reason(task) or reason, state.settings)
-        locations = self._locations(task)
-        reason = _unavailable(locations) or self._copy_progress(task) or reason
-        resource = msgspec.structs.replace(
-            task_resource(task, progress, names, reason, state.settings),
-            locations=locations,
-            stored_bytes=stored_bytes(task, state.members),
-            delivering=copy_placement.is_in_progress(state, task, candidates),
+        reason, fields = copies.describe(task)
+        resource = task_resource(
+            task, progress, names, reason or self._reason(task, progress, candidates), state.settings
         )
-        if locations and task.node not in names:
-            return msgspec.structs.replace(resource, worker_id=locations[0].node.id, worker_name=locations[0].node.name)
-        return resource
+        return msgspec.structs.replace(resource, **fields) if fields else resource
 
     def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
         """Say why a task waits or stalls; otherwise, return the reason in the log."""
@@ -243,42 +258,8 @@ class TaskActions:
             return message("waiting.node", problem=problem)
         return task.reason
 
-    def _locations(self, task: Task) -> list[LocationResource]:
-        holders, now = holders_of(task, self._replica.state.members), self._clock.now()
-        return [
-            location_resource(task, one.location, self._node_status.view(node), now) for node, one in holders.items()
-        ]
-
-    def _copy_progress(self, task: Task) -> str:
-        """Say how far the copies of a completed task are; empty if none is running."""
-        state = self._replica.state
-        if not (copies := [copy for copy in state.copies_of(task.id) if copy.assigned_to]):
-            return ""
-        done = sum(found.completed for copy in copies if (found := self._node_status.progress(copy.node, copy.id)))
-        percent = 100 * done // max(1, len(copies) * size_of(task))
-        return message("copy.to", nodes=[state.name_of(copy.node or "") for copy in copies], percent=percent)
-
-    def _copy_reason(self, task: Task) -> str:
-        """Say where a running task copies its files from; empty if it doesn't."""
-        source = self._replica.state.tasks.get(task.source)
-        if source is None or task.state is not TaskState.DOWNLOADING:
-            return ""
-        if source.state is not TaskState.COMPLETED:
-            return message("copy.from", nodes=[self._replica.state.name_of(source.node or "")])
-        locations = self._locations(source)
-        return _unavailable(locations) or message("copy.from", nodes=[one.node.name for one in locations if one.online])
-
     def _names(self) -> dict[str, str]:
         return {member.id: member.name for member in self._replica.state.members.values()}
 
     def _candidates(self) -> list[placement.Candidate]:
         return decisions.candidates(self._replica.state, self._node_status.views())
-
-
-def _unavailable(locations: list[LocationResource]) -> str:
-    """Say why nobody can get the files at these locations now; empty if they are available."""
-    if not locations:
-        return "file_error.node_removed"
-    return (
-        "" if any(one.online for one in locations) else offline_message(locations[0].node.name, locations[0].last_seen)
-    )

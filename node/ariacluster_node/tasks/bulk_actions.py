@@ -13,14 +13,14 @@ from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry
-from ariacluster_node.state.file_locations import stored_bytes
+from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry, Verify
+from ariacluster_node.state.file_locations import folders_of, stored_bytes
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
-COMMANDS: dict[str, Callable[[str], Pause | Resume | Retry | Cancel | Remove]] = {
+COMMANDS: dict[str, Callable[[str], Pause | Resume | Retry | Cancel | Verify | Remove]] = {
     **ACTIONS,
     "remove": Remove,
     "delete": partial(Remove, data=True),
@@ -84,6 +84,8 @@ class BulkActions:
         )
 
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
+        if action == "retry":
+            await self._task_actions.refresh_copies(task_ids)
         commands = [COMMANDS[action](task_id) for task_id in task_ids]
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         return [by_code(one.code)(one.detail) if isinstance(one, Refusal) else None for one in outcomes]
@@ -94,8 +96,14 @@ class BulkActions:
         if request.action in ("move", "copy"):
             if request.node is None:
                 raise InvalidInput("request.no_node", action=request.action, field="node")
-            send = self._task_actions.move if request.action == "move" else self._task_actions.copy
-            change = partial(send, target=self._node_actions.named(request.node))
+            target, stored_on = self._node_actions.named(request.node), request.matching.stored_on
+            change = partial(self._task_actions.copy, target=target)
+            if request.action == "move":
+                change = partial(
+                    self._task_actions.move,
+                    target=target,
+                    source=self._node_actions.find(stored_on) if stored_on else None,
+                )
         else:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
@@ -121,4 +129,5 @@ class BulkActions:
     def _size_of(self, task_ids: Iterable[str]) -> int:
         """Return the size of the tasks' files in bytes."""
         state = self._replica.state
-        return sum(stored_bytes(state.tasks[task_id], state.members) for task_id in task_ids if task_id in state.tasks)
+        folders = folders_of(state.members)
+        return sum(stored_bytes(state.tasks[task_id], folders) for task_id in task_ids if task_id in state.tasks)

@@ -36,7 +36,7 @@ class LiveDetails:
         """Return aria2's details of a running task, or the files of a torrent that waits. Raises `Unavailable` if another
         node doesn't answer. `relayed`: another node has forwarded the request, so don't forward it again."""
         task = self._task_actions.find(task_id)
-        seeds = task.state is TaskState.COMPLETED and may_seed(task.spec.options)
+        seeds = task.result is not None and may_seed(task.spec.options)
         node = task.node if task.state is TaskState.DOWNLOADING or seeds else None
         if node is None or (relayed and node != self._replica.node_id):
             return LiveResource(id=task.id, running=False, files=await self._torrent_files(task))

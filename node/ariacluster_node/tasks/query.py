@@ -28,7 +28,7 @@ from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.cluster_state import Change
-from ariacluster_node.state.file_locations import locations_of
+from ariacluster_node.state.file_locations import HAS_FILES
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -68,18 +68,18 @@ K = TypeVar("K", bound=Key)
 
 
 class FileSelector(NamedTuple):
-    """Conditions on the files of a completed task. `nodes`: ids, one of which must have stored them."""
+    """Conditions on the files of a completed task. `folder`: the id of one that must have a copy."""
 
     type: str
     min_size: int
-    nodes: frozenset[str]
+    folder: str
 
     def fits(self, task: Task) -> bool:
         return (
             task.result is not None
             and task.result.total_bytes >= self.min_size
             and (not self.type or file_type(task) == self.type)
-            and (not self.nodes or any(place.node in self.nodes for place in locations_of(task)))
+            and (not self.folder or any(copy.folder == self.folder and copy.state in HAS_FILES for copy in task.copies))
         )
 
 
@@ -173,9 +173,8 @@ class TaskQuery:
             raise InvalidInput(
                 "request.file_type", name=repr(request.file_type), valid=", ".join(FILE_TYPES), field="file_type"
             )
-        node = self._node_actions.find(request.stored_on) if request.stored_on else None
-        nodes = frozenset(one.id for one in self._replica.state.members.values() if node and one.shares_folder(node))
-        return FileSelector(request.file_type, request.min_size, nodes)
+        folder = self._node_actions.find(request.stored_on).folder if request.stored_on else ""
+        return FileSelector(request.file_type, request.min_size, folder)
 
     async def matching(self, selector: TaskSelector) -> list[str]:
         """Return the ids of all matching tasks in order of submission."""
@@ -517,7 +516,12 @@ class SearchIndex(LazyIndex):
         if after is None:
             if before is not None:
                 self.by_seq.pop(before.seq, None)
-        elif before is None or before.spec is not after.spec or before.result is not after.result:
+        elif (
+            before is None
+            or before.spec is not after.spec
+            or before.result is not after.result
+            or before.copies is not after.copies
+        ):
             self.read(after)
 
     def clear(self) -> None:

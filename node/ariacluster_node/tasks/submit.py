@@ -5,10 +5,10 @@ be outdated: its delivery and duplicates are decided when the log entry is appli
 import asyncio
 import hashlib
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, islice
 from secrets import token_hex
 from typing import Any
 
@@ -37,6 +37,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.delivery_rules import check_target
+from ariacluster_node.state.file_commands import MAX_SOURCES
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
@@ -60,21 +61,19 @@ MAX_EXPANDED_BYTES = 2 * MAX_REQUEST_BYTES
 SHORT_ITEM_BYTES = 256
 """Size of a task's result without explanations, at most."""
 
+MAX_REFRESHED = 50
+"""Tasks whose files are checked for one request, all at once."""
+
 EDIT_ATTEMPTS = 3
 """Attempts per edit: somebody else may change the same task meanwhile."""
 
 PLACEHOLDER = "magnet:?xt=urn:btih:" + 40 * "0"
 """Stands for the link of an uploaded document during validation. The same rules apply to both."""
 
-COPY_PLACEHOLDER = "http://copy.invalid/"
-"""The same for a copy, which may have a checksum."""
-
 EMPTY_SPEC = TaskSpec(urls=())
 
 SPEC_FIELDS = TaskPatch.__struct_fields__
 """Fields of a task that are the same in `TaskCreate`, `TaskPatch` and `task_validation.validate_task`."""
-
-FIXED_IN_COPIES = ("out", "dir", "checksum", "node", "deliver_to", "copies")
 
 _Item = TaskCreate | Callable[[], TaskCreate] | InvalidInput
 """A task of a batch. Those of a list are made one at a time, because each has a copy of the defaults."""
@@ -99,6 +98,8 @@ class Submissions:
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
+        self.check_copies: Callable[[Task], Awaitable[None]] | None = None
+        """Has the copies of a task checked, see `TaskFiles.refresh`."""
 
     async def submit(
         self,
@@ -116,6 +117,7 @@ class Submissions:
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
+        await self._refresh_duplicates([submit])
         [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))
         if isinstance(outcome, Refusal):
             raise _refused(outcome)
@@ -167,6 +169,20 @@ class Submissions:
                 current = self._replica.state.tasks.get(task.id)
                 if not tries_left or current is None or current.state in FINAL or current.spec == task.spec:
                     raise
+
+    async def refresh_copies(self, task_ids: Iterable[str]) -> None:
+        """Have the files of the first of these tasks checked, so that the table knows if a user has deleted them."""
+        tasks = (task for task in map(self._replica.state.tasks.get, task_ids) if task and task.result)
+        if self.check_copies and (checks := list(map(self.check_copies, islice(tasks, MAX_REFRESHED)))):
+            await asyncio.gather(*checks)
+
+    async def _refresh_duplicates(self, submits: Iterable[Submit]) -> None:
+        state, specs = self._replica.state, (one.spec for one in submits if one.reject_duplicate)
+        found = (
+            islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES)
+            for spec in islice(specs, 10 * MAX_REFRESHED)
+        )
+        await self.refresh_copies(task.id for tasks in found for task in tasks)
 
     def request_of(self, task: Task) -> TaskSpec:
         """Return what was submitted, with its passwords. Not for responses."""
@@ -221,6 +237,7 @@ class Submissions:
             raise InvalidInput("request.many_tasks", most=MAX_BATCH, n=len(items), field=field)
         await self._catch_up()
         results, submits = await self._validate_batch(items, key, field)
+        await self._refresh_duplicates(submits.values())
         commands = await self._permitted(list(submits.values()), by_owner)
         outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
         for position, outcome in zip(submits, outcomes, strict=True):
@@ -317,17 +334,15 @@ class Submissions:
         if patch.not_before is not UNSET:
             options["not_before"] = _to_ms(patch.not_before)
         spec = task_validation.validate_task(
-            urls=[PLACEHOLDER] if old.document else [COPY_PLACEHOLDER] if old.copy_of else old.urls,
+            urls=[PLACEHOLDER] if old.document else old.urls,
             now=self._clock.now(),
             **options,
         )
         if old.document is not None and spec.out is not None:
             raise InvalidInput("input.own_names", field="out")
-        if old.copy_of is not None and any(getattr(spec, name) != getattr(old, name) for name in FIXED_IN_COPIES):
-            raise Conflict("file_error.copy_fixed")
         if spec.deliver_to != old.deliver_to:
             check_target(spec.deliver_to, self._replica.state.members.values())
-        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, copy_of=old.copy_of)
+        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document)
         entered = TaskSpec(
             urls=(),
             headers=() if patch.headers is UNSET else spec.headers,

@@ -16,6 +16,7 @@ from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, Cra
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Downloader, Job
 from ariacluster_node.files import copy_placement
+from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.state import retry
 from ariacluster_node.state.commands import Command, SetFileInfo
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -50,6 +51,7 @@ class Aria2State:
         credentials: CredentialStore,
         documents: Documents,
         local_servers: Callable[[Task], tuple[str, ...]],
+        bandwidth: Bandwidth,
     ) -> None:
         self.downloads: dict[str, Download] = {}
         self.attempts: dict[str, int] = {}
@@ -67,6 +69,7 @@ class Aria2State:
         self._credentials = credentials
         self._documents = documents
         self._local_servers = local_servers
+        self._bandwidth = bandwidth
 
     @property
     def crashing(self) -> list[CrashingTask]:
@@ -152,14 +155,13 @@ class Aria2State:
                 linked_document = await self._documents.file_of(task.linked_document, spec.options)
         return Job(
             gid=task.id,
-            urls=() if document or spec.copy_of else spec.urls,
+            urls=() if document else spec.urls,
             document=document,
             linked_document=linked_document,
             folder=folder,
             out=out or spec.out,
             options={**spec.options, **retry.connection_options(task)},
-            in_order=copy_placement.copies_while_downloading(spec),
-            source=task.source,
+            in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
             connections=task.connections,
@@ -222,10 +224,12 @@ class Aria2State:
         if member is None:
             return
         seeding = sum(download.seeding for download in self.downloads.values())  # they occupy slots in aria2
+        limit = min((one for one in (member.limits.download_limit, speed_share) if one), default=0)
+        active = sum(download.status == "active" for download in self.downloads.values()) - seeding
         limits = Aria2Limits(
             # With 0 slots the leader assigns nothing; running downloads continue.
             slots=max(1, settings.slots_of(member)) + seeding,
-            download_limit=min((one for one in (member.limits.download_limit, speed_share) if one), default=0),
+            download_limit=self._bandwidth.divide(limit, active),
             upload_limit=member.limits.upload_limit,
         )
         if limits != self._limits:

@@ -1,23 +1,26 @@
 """Build the commands that report how an attempt has failed or completed, small enough for one log entry."""
 
 from collections.abc import Awaitable
+from itertools import accumulate
 
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import Result, Task, name_of
+from ariacluster.domain.task import Copy, Result, Task, name_of
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo, UseOrigin
+from ariacluster_node.state.commands import Command, Complete, CompleteEarlier, Fail, SetFileInfo
+from ariacluster_node.state.file_locations import differing_paths
 from ariacluster_node.state.origin_servers import hash_links
 from ariacluster_node.state.retry import DISK_FULL
 from ariacluster_node.state.task_errors import MAX_ARIA2_CHARS, attempt_failed
 from ariacluster_node.storage.interface import Receipt
 
-MAX_LISTED_BYTES = 16 * 1024
-"""Limit for the paths in a result, in bytes. A command must fit into one log entry, or the task could never end."""
+MAX_LISTED_BYTES = 12 * 1024
+"""Limit for the paths in a result, in bytes. With those of its copy, a command must fit into one log entry, or the
+task could never end."""
 
 Outcome = list[Command] | AriaClusterError
 """Result of an action: commands for the state, or the error that stopped it."""
@@ -69,29 +72,22 @@ def download_failed(task: Task, download: Download) -> Fail:
     )
 
 
-def copy_failed(task: Task, download: Download) -> Fail | UseOrigin:
-    """Build the report of a copy from other nodes that ended in an error. A task with links downloads its file instead."""
-    if task.spec.copy_of is None and download.error_code == retry.COPY_FAILED:
-        return UseOrigin(task.id, task.attempt, "failure.copy")
-    return attempt_failed(task, download.error_code, download.error_message, fetched=download.completed)
-
-
 def attempt_completed(task: Task, receipt: Receipt, validator: str = "") -> Complete:
-    return Complete(task.id, task.attempt, _truncate_files(receipt.result), validator)
+    result, copy = _reported(receipt)
+    return Complete(task.id, task.attempt, result, validator, copy)
 
 
 def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:
-    return CompleteEarlier(task.id, receipt.attempt, node, _truncate_files(receipt.result))
+    return CompleteEarlier(task.id, receipt.attempt, node, *_reported(receipt))
 
 
-def _truncate_files(result: Result) -> Result:
-    """Return the result with as many files as fit into one command. The totals stay complete."""
-    bytes_left, files = MAX_LISTED_BYTES, result.files
-    for count, entry in enumerate(files):
-        bytes_left -= len(entry.path.encode())
-        if bytes_left < 0:
-            return msgspec.structs.replace(result, files=files[:count])
-    return result
+def _reported(receipt: Receipt) -> tuple[Result, Copy | None]:
+    """Return the result with as many files as fit into one command, and their copy. The totals stay complete."""
+    lengths = accumulate(len(entry.path.encode()) for entry in receipt.result.files)
+    result = msgspec.structs.replace(
+        receipt.result, files=receipt.result.files[: sum(n <= MAX_LISTED_BYTES for n in lengths)]
+    )
+    return result, Copy(folder=receipt.folder, paths=differing_paths(result, receipt.paths)) if receipt.folder else None
 
 
 def file_info_command(task: Task, size: int, validator: str = "") -> SetFileInfo:

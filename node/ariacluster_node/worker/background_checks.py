@@ -13,7 +13,6 @@ from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest
-from ariacluster_node.worker.reconcile import content_hash
 
 log = structlog.get_logger()
 
@@ -80,14 +79,14 @@ class BackgroundChecks:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
         self._group, self._on_answer = group, on_answer
 
-    def result(self, kind: CheckKind, task: Task) -> CheckResult | None:
+    def result(self, kind: CheckKind, task: Task, request: PublishRequest | None = None) -> CheckResult | None:
         """Return the result once, and None until it is there. The first call starts the check. Raises the check's
-        error if it was unexpected."""
+        error if it was unexpected. `request`: what to flush to the disk."""
         key = (kind, task.id, task.attempt)
         check = self._running.get(key)
         if check is None:
             assert self._group is not None  # the worker runs
-            check = self._running[key] = self._group.create_task(self._run_check(kind, task))
+            check = self._running[key] = self._group.create_task(self._run_check(kind, task, request))
             check.add_done_callback(lambda _: self._on_answer())
         if not check.done():
             return None
@@ -102,10 +101,10 @@ class BackgroundChecks:
             if (task_id, attempt) not in wanted:
                 self._running.pop((kind, task_id, attempt)).cancel()
 
-    async def _run_check(self, kind: CheckKind, task: Task) -> CheckResult | Exception:
+    async def _run_check(self, kind: CheckKind, task: Task, request: PublishRequest | None) -> CheckResult | Exception:
         try:
-            if kind is CheckKind.DISK:
-                await self._storage.sync(PublishRequest(task.id, task.attempt, task.spec.dir, content_hash(task.spec)))
+            if request is not None:
+                await self._storage.sync(request)
                 return CheckResult(None)
             if kind is CheckKind.SERVERS:
                 async with self._slots:

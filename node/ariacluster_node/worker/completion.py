@@ -76,10 +76,7 @@ class Completion:
         pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_title(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         seeding = {task.id for task in tasks if self._seeds(task)}
-        requests = [
-            PublishRequest(t.id, t.attempt, t.spec.dir, content_hash(t.spec), t.id in seeding, self._file_name(t))
-            for t in tasks
-        ]
+        requests = [self._request(task, content_hash(task.spec)) for task in tasks]
         receipts = await self._storage.publish_all(requests)
         failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
         removal_errors: dict[str, AriaClusterError | None] = {}
@@ -118,10 +115,10 @@ class Completion:
         moved = {task.id for task in queued if replica.state.tasks.get(task.id, task).attempt != task.attempt}
         return [task for task in tasks if task.id not in moved]
 
-    def _file_name(self, task: Task) -> str:
-        """Return the name for the task's file: the requested one, else that of the server."""
+    def _request(self, task: Task, content: int) -> PublishRequest:
         download = self._aria2.downloads.get(task.id)
-        return task.spec.out or (download.name if download else "")
+        name, files = task.spec.out or (download.name if download else ""), download.files if download else ()
+        return PublishRequest(task.id, task.attempt, task.spec.dir, content, self._seeds(task), name, files)
 
     def _seeds(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
@@ -136,7 +133,7 @@ class Completion:
         """Fail the attempt, but leave its file as the complete download of the task with `keep-page`. If the user sets that
         option, the file is published like any other; a new attempt without it deletes the file."""
         kept = content_hash(msgspec.structs.replace(task.spec, options=keeping_page(task.spec.options)))
-        await self._storage.sync(PublishRequest(task.id, task.attempt, task.spec.dir, kept))
+        await self._storage.sync(self._request(task, kept)._replace(dir=""))
         self._staging.entries[task.id] = StagingFolder(None, content_hash=kept)
         return _keeping_data(task, got_web_page(task, self._page_title(task)))
 
@@ -150,7 +147,7 @@ class Completion:
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
-        return self._checks.result(CheckKind.DISK, task) is not None
+        return self._checks.result(CheckKind.DISK, task, self._request(task, content_hash(task.spec))) is not None
 
     def _postpone(self, task: Task, reason: str) -> list[Command]:
         """Keep the complete files and publish them later. The attempt fails, so that the state has the reason and the

@@ -1,5 +1,6 @@
 """The collaborators that the worker, its `ActionRunner` and its `Completion` share."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ariacluster_node.aria2.interface import Downloader
@@ -24,3 +25,4 @@ class WorkerContext:
     checks: BackgroundChecks
     handoffs: HandoffTarget
     errors: TaskErrors
+    on_staging_deleted: Callable[[list[str]], None] = lambda _task_ids: None

@@ -1,35 +1,29 @@
-"""Hand-off of partial downloads between nodes: `HandoffTarget` receives, `HandoffSource` sends."""
+"""Get a task's data from the cluster instead of its origin: the partial download of another node, which `HandoffSource` sends,
+or the finished file of another task with the same request."""
 
 import asyncio
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Callable
 
+import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain import aria2_options
+from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
-from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.copy_work import MAX_TRANSFERS
+from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import DownloadStorage, Partial, PartialFile
-from ariacluster_node.storage.partial_downloads import MAX_READ
-from ariacluster_node.system.concurrency import race, run_all
-from ariacluster_node.worker.reconcile import Transfer
+from ariacluster_node.storage import transfer
+from ariacluster_node.storage.interface import DownloadStorage, Listing, PublishRequest, Source, StagedFile
+from ariacluster_node.storage.partial_downloads import check_listing
+from ariacluster_node.system.concurrency import Throttle, race
+from ariacluster_node.worker.reconcile import Transfer, content_hash
 
 log = structlog.get_logger()
-
-MAX_TRANSFERS = 2
-"""Concurrent transfers. One doesn't always fill a link; more would only delay each other."""
-
-BLOCKS_IN_FLIGHT = 3
-"""Concurrent block requests per transfer, so that the link stays busy while the disk writes."""
-
-FIRST_BLOCK = 1024 * 1024
-MIN_BLOCK = 256 * 1024
-MAX_BLOCK = 8 * 1024 * 1024
-"""Block sizes in bytes. With all blocks in flight, a node holds at most about 50 MB in memory."""
-
-BLOCK_S = 2.0
-"""Target duration of a block request in seconds, so that a block arrives well within `STALL_TIMEOUT_S` on a slow link."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between retries."""
@@ -38,27 +32,27 @@ RELEASE_TIMEOUT_S = 60.0
 """Seconds to wait for the other node's aria2 to stop the download."""
 
 STALL_TIMEOUT_S = 30.0
-"""Seconds without progress after which a transfer is abandoned. The download then starts from the beginning."""
-
-SPEED_WINDOW_S = 3.0
-"""Seconds over which the speed is averaged."""
-
-READERS = 4
-"""Blocks that the source has in memory at a time: at most 64 MB."""
+"""Seconds without an answer after which a hand-off is abandoned. The download then starts from the beginning."""
 
 CACHE_SIZE = 16
-"""Tasks whose file lists are kept between block requests."""
+"""Tasks whose file lists are kept between requests."""
+
+_REUSED = "file"
+"""The path of a reused file in the staging folder."""
 
 
 class HandoffTarget:
-    """Fetches partial downloads from other nodes, in the task group given to `attach`. `states` returns their progress."""
+    """Runs the transfers into staging folders, in the task group given to `attach`. `states` returns their progress."""
 
-    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient) -> None:
+    def __init__(self, replica: Replica, storage: DownloadStorage, peers: PeerClient, bandwidth: Bandwidth) -> None:
         self._replica = replica
         self._storage = storage
         self._peers = peers
+        self._bandwidth = bandwidth
         self._group: asyncio.TaskGroup | None = None
-        self._transfers: dict[str, _Transfer] = {}
+        self._states: dict[str, Transfer] = {}
+        self._work: dict[str, asyncio.Task[None]] = {}
+        self._running: dict[str, transfer.Transfer] = {}
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self._on_end: Callable[[], None] = lambda: None
         self.on_error: Callable[[str, Exception], None] = lambda _task_id, _error: None
@@ -66,225 +60,147 @@ class HandoffTarget:
 
     def attach(self, group: asyncio.TaskGroup, on_end: Callable[[], None]) -> None:
         """Drop all transfers and run new ones in `group`. `on_end` is called when a transfer ends."""
-        self._transfers = {}
+        self._states, self._work, self._running = {}, {}, {}
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self._group, self._on_end = group, on_end
 
     def states(self) -> dict[str, Transfer]:
         """Return the state of each transfer by task id, including ended ones until they are dropped."""
-        return {task_id: transfer.state() for task_id, transfer in self._transfers.items()}
+        return self._states | {
+            task_id: msgspec.structs.replace(
+                self._states[task_id], total=one.total, completed=one.completed, speed=one.speed
+            )
+            for task_id, one in self._running.items()
+        }
 
-    def begin(self, task: Task) -> None:
-        """Fetch the partial download of `task` from the node that holds it."""
+    def begin(self, task: Task, name: str = "") -> None:
+        """Fetch the file of the task's source, which is to get this `name`, or else its partial download."""
         assert self._group is not None  # the worker runs
-        transfer = _Transfer(task, self._replica, self._storage, self._peers)
-        self._transfers[task.id] = transfer
-        transfer.work = self._group.create_task(self._run(task.id, transfer))
+        self._states[task.id] = Transfer(attempt=task.attempt)
+        self._work[task.id] = self._group.create_task(self._run(task, name))
 
     async def drop(self, task_id: str) -> None:
         """Cancel and forget a transfer. It writes no more when this returns."""
-        if (transfer := self._transfers.pop(task_id, None)) is not None and transfer.work is not None:
-            transfer.work.cancel()
-            await asyncio.wait({transfer.work})
+        if (work := self._work.pop(task_id, None)) is not None:
+            work.cancel()
+            await asyncio.wait({work})
+        self._states.pop(task_id, None)
 
-    async def _run(self, task_id: str, transfer: "_Transfer") -> None:
+    async def _run(self, task: Task, name: str) -> None:
         try:
-            async with self._slots:
-                await transfer.run()
+            try:
+                length = await (self._reuse(task, name) if task.source else self._hand_off(task))
+                log.info("transfer complete", task=task.id, holder=task.holder, bytes=length)
+            except AriaClusterError as error:
+                log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
+                length = None
+                await self._delete_partial(task.id)
+            self._states[task.id] = Transfer(
+                attempt=task.attempt, ended=True, succeeded=length is not None, total=length or 0, completed=length or 0
+            )
         except Exception as error:
-            self._transfers.pop(task_id, None)
-            self.on_error(task_id, error)
+            self._states.pop(task.id, None)
+            self.on_error(task.id, error)
         finally:
             self._on_end()
 
+    async def _hand_off(self, task: Task) -> int:
+        def locate() -> tuple[FilesRef, list[Member]]:
+            member = self._replica.state.members.get(task.holder or "")
+            if member is None or member.lost_since:
+                raise NotFound("handoff.node_left")
+            return FilesRef(task.id, FilesKind.PARTIAL, str(task.attempt)), [member]
 
-class _Transfer:
-    """The transfer of one partial download."""
+        async def watch_holder() -> None:
+            """Raise `NotFound` if the other node is lost while it lists its files: that request has a long timeout."""
+            while locate():  # noqa: ASYNC110
+                await asyncio.sleep(RETRY_DELAY_S)
 
-    def __init__(self, task: Task, replica: Replica, storage: DownloadStorage, peers: PeerClient) -> None:
-        self.work: asyncio.Task[None] | None = None
-        self._task = task
-        self._replica = replica
-        self._storage = storage
-        self._peers = peers
-        self._total = 0
-        self._completed = 0
-        self._ended = False
-        self._received: deque[tuple[float, int]] = deque()
-        self._clock = asyncio.get_running_loop().time
+        async def fetch() -> None:
+            patience: dict[type[AriaClusterError], float] = {NotReady: RELEASE_TIMEOUT_S, Unavailable: STALL_TIMEOUT_S}
+            listings.append(await self._fetch(task, PeerSource(self._peers, locate, patience=patience)))
 
-    def state(self) -> Transfer:
-        return Transfer(
-            attempt=self._task.attempt,
-            ended=self._ended,
-            total=self._total,
-            completed=self._completed,
-            speed=0 if self._ended else self._speed(),
+        listings: list[Listing] = []
+        await race(fetch(), watch_holder())
+        await asyncio.to_thread(check_listing, listings[0])
+        await self._storage.finish_receiving(task.id, listings[0])
+        return listings[0].length
+
+    async def _reuse(self, task: Task, name: str) -> int:
+        """Make the file of the task's source the complete download of this one."""
+        source = self._replica.state.tasks.get(task.source)
+        result = source.result if source else None
+
+        def locate() -> tuple[FilesRef, list[Member]]:
+            current = self._replica.state.tasks.get(task.source)
+            if current is None or result is None or current.result != result:
+                raise NotFound("failure.copy")
+            senders = senders_of(current, folders_of(self._replica.state.members))
+            return FilesRef(current.id, FilesKind.STORED, result.manifest), senders
+
+        limit = int(aria2_options.size().normalize(task.spec.options.get("max-download-limit", "0")))
+        listing = await self._fetch(
+            task, PeerSource(self._peers, locate), Throttle(lambda: limit), self._bandwidth.throttle
         )
+        if result is None or [(file.size, file.length) for file in listing.files] != [(result.total_bytes,) * 2]:
+            raise NotFound("failure.copy")
+        modified = listing.files[0].modified if task.spec.options.get("remote-time") == "true" else 0
+        listing = Listing(files=(transfer.whole_file(_REUSED, result.total_bytes, modified),))
+        await self._storage.finish_receiving(task.id, listing, task.spec.checksum)
+        files = (StagedFile(_REUSED, name),)
+        await self._storage.sync(PublishRequest(task.id, task.attempt, "", content_hash(task.spec), files=files))
+        return listing.length
 
-    async def run(self) -> None:
-        """Return when everything has been transferred, or when the transfer has been abandoned and its data deleted."""
-        task = self._task
+    async def _fetch(self, task: Task, source: Source, *throttles: Throttle) -> Listing:
+        incoming = await self._storage.begin_receiving(task.id)
+        running = self._running[task.id] = transfer.Transfer(source, incoming, throttles=throttles, slots=self._slots)
         try:
-            await race(self._transfer_files(), self._watch_source())
-        except AriaClusterError as error:
-            log.warning("transfer abandoned", task=task.id, holder=task.holder, reason=error.detail)
-            self._total = self._completed = 0
-            await self._delete_partial()
-        else:
-            log.info("transfer complete", task=task.id, holder=task.holder, bytes=self._completed)
-        self._ended = True
+            with self._bandwidth.used_by(running):
+                return await running.run()
+        finally:
+            self._running.pop(task.id, None)
 
-    async def _watch_source(self) -> None:
-        """Raise `NotFound` if the other node is lost while it lists its files: that request has a long timeout."""
-        while not self._total:
-            self._api_address()
-            await asyncio.sleep(RETRY_DELAY_S)
-        await asyncio.Event().wait()
-
-    async def _delete_partial(self) -> None:
+    async def _delete_partial(self, task_id: str) -> None:
         """Delete an incomplete transfer, which aria2 can't use. Repeat until that succeeds."""
         while True:
             try:
-                await self._storage.open(self._task.id, discard_existing=True)
+                await self._storage.open(task_id, discard_existing=True)
             except AriaClusterError as error:
-                log.warning("partial transfer not removed", task=self._task.id, reason=error.detail)
+                log.warning("partial transfer not removed", task=task_id, reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
             else:
                 return
 
-    async def _transfer_files(self) -> None:
-        """Transfer all files. Raises an `AriaClusterError` if that fails."""
-        partial = await self._fetch_listing()
-        self._total = partial.length
-        await self._storage.begin_receiving(self._task.id, partial)
-        blocks = _Blocks(partial)
-        try:
-            async with asyncio.timeout(STALL_TIMEOUT_S) as timeout:
-                await run_all(*(self._fetch_blocks(blocks, timeout) for _ in range(BLOCKS_IN_FLIGHT)))
-        except TimeoutError:
-            raise Unavailable("handoff.stalled", seconds=round(STALL_TIMEOUT_S)) from None
-        await self._storage.finish_receiving(self._task.id, partial)
-
-    async def _fetch_listing(self) -> Partial:
-        """Ask the other node what it has. It may need a moment to learn that the task moved, and to stop its download."""
-        started_at = answered_at = self._clock()
-        while True:
-            try:
-                return await self._peers.describe_partial(self._api_address(), self._task.id, self._task.attempt)
-            except NotReady as error:
-                answered_at, reason = self._clock(), error.detail
-                if answered_at - started_at > RELEASE_TIMEOUT_S:
-                    raise
-            except Unavailable as error:
-                if self._clock() - answered_at > STALL_TIMEOUT_S:
-                    raise
-                reason = error.detail
-            log.debug("retrying transfer", task=self._task.id, reason=reason)
-            await asyncio.sleep(RETRY_DELAY_S)
-
-    def _api_address(self) -> str:
-        """Return the current API address of the node that has the data."""
-        member = self._replica.state.members.get(self._task.holder or "")
-        if member is None or member.lost_since:
-            raise NotFound("handoff.node_left")
-        return member.api_address
-
-    async def _fetch_blocks(self, blocks: "_Blocks", timeout: asyncio.Timeout) -> None:
-        length = FIRST_BLOCK
-        while block := blocks.take(length):
-            file, offset, _ = block
-            requested_at = self._clock()
-            data = await self._read(*block)
-            elapsed = max(self._clock() - requested_at, 0.001)
-            await self._storage.write(self._task.id, file, offset, data)
-            self._count(len(data))
-            timeout.reschedule(self._clock() + STALL_TIMEOUT_S)
-            length = max(MIN_BLOCK, min(MAX_BLOCK, int(len(data) / elapsed * BLOCK_S)))
-
-    async def _read(self, file: PartialFile, offset: int, length: int) -> bytes:
-        while True:
-            try:
-                return await self._peers.read_partial(
-                    self._api_address(), self._task.id, self._task.attempt, file, offset, length
-                )
-            except Unavailable as error:
-                log.debug("retrying block", task=self._task.id, reason=error.detail)
-            await asyncio.sleep(RETRY_DELAY_S)
-
-    def _count(self, length: int) -> None:
-        self._completed += length
-        self._received.append((self._clock(), length))
-
-    def _speed(self) -> int:
-        since = self._clock() - SPEED_WINDOW_S
-        while self._received and self._received[0][0] < since:
-            self._received.popleft()
-        return int(sum(length for _, length in self._received) / SPEED_WINDOW_S)
-
-
-class _Blocks:
-    """The blocks still to be requested, in order. aria2's control files come last."""
-
-    def __init__(self, partial: Partial) -> None:
-        self._left = deque(
-            (file, offset, length) for file in partial.files for offset, length in file.segments if length
-        )
-
-    def take(self, at_most: int) -> tuple[PartialFile, int, int] | None:
-        """Return the next block as (file, offset, length), at most `at_most` bytes long. None if none is left."""
-        if not self._left:
-            return None
-        file, offset, length = self._left.popleft()
-        if length > at_most:
-            self._left.appendleft((file, offset + at_most, length - at_most))
-        return file, offset, min(length, at_most)
-
 
 class HandoffSource:
-    """Sends partial downloads to other nodes. `writes` returns whether this node's aria2 has, or may have, a download
+    """Offers partial downloads to other nodes. `writes` returns whether this node's aria2 has, or may have, a download
     of the task."""
 
     def __init__(self, replica: Replica, storage: DownloadStorage, writes: Callable[[str], bool]) -> None:
         self._replica = replica
         self._storage = storage
         self._writes = writes
-        self._listings: OrderedDict[tuple[str, int], dict[str, PartialFile]] = OrderedDict()
-        self.readers = asyncio.Semaphore(READERS)
-        """Callers hold it while a block is in memory."""
+        self._sources: OrderedDict[FilesRef, Source] = OrderedDict()
 
-    async def describe_partial(self, task_id: str, attempt: int) -> Partial:
-        """Answer `PeerClient.describe_partial` of another node."""
-        self._check(task_id, attempt)
-        partial = await self._storage.describe_partial(task_id)
-        self._check(task_id, attempt)  # the task may have changed meanwhile
-        if partial is None or not all(_is_encodable(file.path) for file in partial.files):
-            raise NotFound("handoff.no_partial", id=task_id)
-        self._listings[task_id, attempt] = {file.path: file for file in partial.files}
-        self._listings.move_to_end((task_id, attempt))
-        while len(self._listings) > CACHE_SIZE:
-            self._listings.popitem(last=False)
-        log.info("partial download offered", task=task_id, attempt=attempt, bytes=partial.length)
-        return partial
+    async def source(self, ref: FilesRef) -> Source:
+        """Return the partial download that the attempt `ref.version` continues. Errors as `PeerClient.fetch_listing`."""
+        self._check(ref)
+        if ref not in self._sources:
+            source = await self._storage.partial_source(ref.task_id)
+            self._check(ref)  # the task may have changed meanwhile
+            if source is None:
+                raise NotFound("handoff.no_partial", id=ref.task_id)
+            self._sources[ref] = source
+            log.info("partial download offered", task=ref.task_id, attempt=ref.version)
+        self._sources.move_to_end(ref)
+        while len(self._sources) > CACHE_SIZE:
+            self._sources.popitem(last=False)
+        return self._sources[ref]
 
-    async def read(self, task_id: str, attempt: int, path: str, offset: int, length: int) -> bytes:
-        """Return a block of one of the files that `describe_partial` lists. Raises `InvalidInput` if the block is too large or
-        outside the file."""
-        self._check(task_id, attempt)
-        if (task_id, attempt) not in self._listings:
-            await self.describe_partial(task_id, attempt)
-        file = self._listings[task_id, attempt].get(path)
-        if file is None:
-            raise NotFound("handoff.no_file", id=task_id)
-        if offset < 0 or not 0 < length <= MAX_READ or offset + length > file.size:
-            raise InvalidInput("handoff.block", most=str(MAX_READ), size=str(file.size), field="length")
-        data = await self._storage.read(task_id, file, offset, length)
-        self._check(task_id, attempt)  # otherwise the file may have changed during the read
-        return data
-
-    def _check(self, task_id: str, attempt: int) -> None:
+    def _check(self, ref: FilesRef) -> None:
         """Raise an error unless that attempt, on another node, is to continue from the files here and nothing writes to
         them."""
+        task_id, attempt = ref.task_id, int(ref.version) if ref.version.isdecimal() and len(ref.version) < 19 else 0
         task = self._replica.state.tasks.get(task_id)
         if task is None and task_id in self._replica.state.removed_ids:
             raise NotFound("handoff.removed", id=task_id)
@@ -294,12 +210,3 @@ class HandoffSource:
             raise NotFound("handoff.no_data", attempt=str(attempt), id=task_id)
         if self._writes(task_id):
             raise NotReady("handoff.in_use")
-
-
-def _is_encodable(path: str) -> bool:
-    """Return whether the path can be encoded in UTF-8: file systems allow any bytes."""
-    try:
-        path.encode()
-    except UnicodeEncodeError:
-        return False
-    return True

@@ -17,6 +17,8 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
+from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.scheduler.speed_share import SpeedShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
@@ -150,7 +152,11 @@ class Heartbeats:
         machine: Machine,
         peers: PeerClient,
         clock: ClusterClock,
+        keeper: CopyKeeper,
+        bandwidth: Bandwidth,
     ) -> None:
+        self._keeper = keeper
+        self._bandwidth = bandwidth
         self._replica = replica
         self._node_status = node_status
         self._local_node = local_node
@@ -224,7 +230,7 @@ class Heartbeats:
         now = self._clock.monotonic()
         report = StatusReport(
             node=self._replica.node_id,
-            download_speed=totals.download_speed,
+            download_speed=totals.download_speed + self._bandwidth.speed,
             upload_speed=totals.upload_speed,
             disk_free=stats.disk_free,
             disk_total=stats.disk_total,
@@ -238,6 +244,8 @@ class Heartbeats:
             completion_rate=self._worker.completion_rate,
             tasks=self._worker.progress(),
             spares=self._worker.spares,
+            copies=self._keeper.work.progress(),
+            undeleted=next(iter(self._keeper.undeleted.values()), ""),
         )
         return self._with_time(report)
 

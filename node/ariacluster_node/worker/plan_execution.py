@@ -12,7 +12,7 @@ from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import Command, FilesDeleted, HandoffDone, Start, UseOrigin, Withdraw
+from ariacluster_node.state.commands import Command, HandoffDone, Start, UseOrigin, Withdraw
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
@@ -20,7 +20,6 @@ from ariacluster_node.system.credential_detection import redact_message
 from ariacluster_node.worker.aria2_state import PreparedTask
 from ariacluster_node.worker.attempt_results import (
     Outcome,
-    copy_failed,
     download_failed,
     file_info_command,
     filled_disk,
@@ -31,7 +30,6 @@ from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
-    DeleteFiles,
     DeleteStaging,
     PublishFiles,
     RemoveDownload,
@@ -73,6 +71,9 @@ class ActionRunner:
         """Tasks of a batch that has failed, and until when (loop time) each runs alone, which shows the one at fault."""
         self._handoffs.on_error = lambda task_id, error: self._errors.record(task_id, StartTransfer.__name__, error)
         self._completion = completion
+        self._on_deleted = context.on_staging_deleted
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called when the next round has work that no event announces."""
         self._handlers: dict[type, Callable[[Any], Awaitable[list[Outcome]]]] = {
             AddDownload: self._add_downloads,
             RemoveDownload: self._remove_downloads,
@@ -84,7 +85,6 @@ class ActionRunner:
             ReportCompleted: self._completion.report,
             ReportFailed: self._report_failed,
             DeleteStaging: self._delete_staging,
-            DeleteFiles: self._delete_files,
         }
 
     def keep_only(self, wanted: Iterable[str]) -> None:
@@ -132,15 +132,10 @@ class ActionRunner:
                 log.exception("batch failed", work=kind.__name__, tasks=len(step))
             return []
         for task_id, outcome in zip(task_ids, outcomes, strict=True):
-            if isinstance(outcome, AriaClusterError) and self._is_caused_by_task(outcome, kind):
+            # Work that waits for aria2, the disk or a leader is not paused.
+            if isinstance(outcome, AriaClusterError) and not isinstance(outcome, Unavailable | UnknownOutcome):
                 self._errors.record(task_id, kind.__name__, outcome)
         return outcomes
-
-    def _is_caused_by_task(self, error: AriaClusterError, kind: type) -> bool:
-        """Return whether the task has caused the error. Work that waits for aria2, the disk or a leader is not paused."""
-        if kind is DeleteFiles:
-            return self._health.writable
-        return not isinstance(error, Unavailable | UnknownOutcome)
 
     # -- start --------------------------------------------------------------------------------------------------
 
@@ -150,37 +145,11 @@ class ActionRunner:
         plain = [action for action in actions if action.task.document is None]
         parts = [plain, *([action] for action in actions if action.task.document is not None)]
         async with asyncio.TaskGroup() as group:
-            runs = [group.create_task(self._add_batch(part)) for part in parts if part]
+            runs = [group.create_task(self._start_downloads(part)) for part in parts if part]
         outcomes = {task_id: outcome for run in runs for task_id, outcome in run.result().items()}
-        return [outcomes[action.task.id] for action in actions]
+        return [outcomes.get(action.task.id, []) for action in actions]
 
-    async def _add_batch(self, actions: Sequence[AddDownload]) -> dict[str, Outcome]:
-        outcomes: dict[str, Outcome] = {}
-        started: list[AddDownload] = []
-        for task, discard_existing in actions:
-            outcomes[task.id] = []
-            if task.source:
-                may_copy, outcomes[task.id] = self._confirm_source(task)
-                if not may_copy:
-                    continue
-            started.append(AddDownload(task, discard_existing))
-        for (task, _), outcome in zip(started, await self._start_downloads(started), strict=True):
-            commands = outcomes[task.id]
-            assert isinstance(commands, list)
-            outcomes[task.id] = outcome if isinstance(outcome, AriaClusterError) else commands + outcome
-        return outcomes
-
-    def _confirm_source(self, task: Task) -> tuple[bool, list[Command]]:
-        """Return whether the task may copy the files of its source now, and what to report about that."""
-        if task.spec.copy_of is not None:
-            return True, []
-        if (answer := self._checks.result(CheckKind.SOURCE, task)) is None:
-            return False, []
-        if (probe := answer.probe) and is_up_to_date(self._replica.state.tasks.get(task.source), probe):
-            return True, [file_info_command(task, probe.size, probe.validator)]
-        return False, [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
-
-    async def _start_downloads(self, actions: Sequence[AddDownload]) -> list[Outcome]:
+    async def _start_downloads(self, actions: Sequence[AddDownload]) -> dict[str, Outcome]:
         """Start tasks. Those that were reassigned meanwhile are left alone, as another node may be reading their files."""
         outcomes: dict[str, Outcome] = {}
         mine = [action for action in actions if self._replica.is_assigned_here(action.task)]
@@ -221,7 +190,7 @@ class ActionRunner:
             else:
                 log_added = log.info if task.id in resumes else log.debug
                 log_added("download added", task=task.id, attempt=task.attempt, resume=task.id in resumes)
-        return [outcomes.get(task.id, []) for task, _ in actions]
+        return outcomes
 
     async def _current_file_name(self, task: Task) -> str | None:
         """Return the name of the partial file. With a new link or name, aria2 would start a second file."""
@@ -286,6 +255,8 @@ class ActionRunner:
         return [self._start_transfer(action.task) for action in actions]
 
     def _start_transfer(self, task: Task) -> list[Command]:
+        if task.source:
+            return self._start_reuse(task)
         if task.failures and task.failures[-1].kind is FailureKind.UNREACHABLE:
             answer = self._checks.result(CheckKind.SERVERS, task)
             if answer is None:
@@ -297,13 +268,33 @@ class ActionRunner:
             self._staging.entries[task.id] = StagingFolder(None)
         return []
 
+    def _start_reuse(self, task: Task) -> list[Command]:
+        """Copy the file of the task's source, once the origin has confirmed that it still has that file."""
+        if (answer := self._checks.result(CheckKind.SOURCE, task)) is None or not self._replica.is_assigned_here(task):
+            return []
+        if not ((probe := answer.probe) and is_up_to_date(self._replica.state.tasks.get(task.source), probe)):
+            return [UseOrigin(task.id, task.attempt, "released.not_confirmed")]
+        self._handoffs.begin(task, probe.name)
+        self._staging.entries[task.id] = StagingFolder(None)
+        return [file_info_command(task, probe.size, probe.validator), Start(task.id, task.attempt, probe.size)]
+
     async def _stop_transfers(self, actions: Sequence[StopTransfer]) -> list[Outcome]:
         for action in actions:
             await self._handoffs.drop(action.task_id)
         return [[] for _ in actions]
 
     async def _report_transferred(self, actions: Sequence[ReportTransferred]) -> list[Outcome]:
-        return [[HandoffDone(action.task.id, action.task.attempt)] for action in actions]
+        return [await self._end_transfer(action.task) for action in actions]
+
+    async def _end_transfer(self, task: Task) -> list[Command]:
+        if not task.source:
+            return [HandoffDone(task.id, task.attempt)]
+        if not self._handoffs.states()[task.id].succeeded:
+            return [UseOrigin(task.id, task.attempt, "failure.copy")]
+        await self._handoffs.drop(task.id)
+        self._staging.invalidate()  # the next round finds the complete download, and publishes it
+        self.on_progress()
+        return []
 
     # -- failures and clean-up ----------------------------------------------------------------------------------
 
@@ -312,8 +303,6 @@ class ActionRunner:
 
     def _failure_commands(self, action: ReportFailed) -> list[Command]:
         task, download = action
-        if task.source:
-            return [copy_failed(task, download)]
         if download.error_code == DISK_FULL and not (task.size or download.total):
             return [filled_disk(task, download.completed)]
         if download.error_code == retry.FILE_CHANGED and task.id in self._resumed:
@@ -333,8 +322,5 @@ class ActionRunner:
         for action, error in zip(actions, errors, strict=True):
             if error is None:
                 self._staging.entries.pop(action.task_id, None)
+        self._on_deleted([action.task_id for action in actions])
         return [error or [] for error in errors]
-
-    async def _delete_files(self, actions: Sequence[DeleteFiles]) -> list[Outcome]:
-        errors = await self._storage.delete_files([action.task_id for action in actions])
-        return [error or [FilesDeleted(action.task_id)] for action, error in zip(actions, errors, strict=True)]

@@ -7,20 +7,16 @@ out the actions; each one brings the actual state closer to the desired one.
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import nullcontext
 from hashlib import blake2b
-from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
-from ariacluster.domain.task import Task, TaskSpec, TaskState
+from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.queue import overtakes, queue_key
 from ariacluster_node.storage.interface import Receipt, StagingFolder
-
-MAX_DELETIONS = 500
-"""Tasks whose files are deleted in one round: downloads wait for the end of the round."""
 
 
 def content_hash(spec: TaskSpec) -> int:
@@ -32,11 +28,12 @@ def content_hash(spec: TaskSpec) -> int:
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
-    """Progress of a hand-off from another node for one attempt, in bytes and bytes per second. `ended`: no more data
-    will come; it is complete or was given up."""
+    """Progress of a transfer from another node for one attempt, in bytes and bytes per second. `ended`: no more data
+    will come; it has `succeeded` or was given up."""
 
     attempt: int
     ended: bool = False
+    succeeded: bool = False
     total: int = 0
     completed: int = 0
     speed: int = 0
@@ -56,7 +53,7 @@ class RemoveDownload(NamedTuple):
 
 
 class StartTransfer(NamedTuple):
-    """Fetch the partial data from the node that has it, replacing any in the staging folder."""
+    """Fetch the partial data, or the file of the task's source, replacing any data in the staging folder."""
 
     task: Task
 
@@ -68,7 +65,7 @@ class StopTransfer(NamedTuple):
 
 
 class ReportTransferred(NamedTuple):
-    """Report that the hand-off has ended."""
+    """Report that the transfer has ended."""
 
     task: Task
 
@@ -107,12 +104,6 @@ class DeleteStaging(NamedTuple):
     task_id: str
 
 
-class DeleteFiles(NamedTuple):
-    """Delete the published files of a task that a user removed with its data."""
-
-    task_id: str
-
-
 Action = (
     AddDownload
     | RemoveDownload
@@ -124,7 +115,6 @@ Action = (
     | ReportCompleted
     | ReportFailed
     | DeleteStaging
-    | DeleteFiles
 )
 
 
@@ -133,7 +123,7 @@ def task_of(action: Action) -> str:
     match action:
         case RemoveDownload(gid):
             return gid
-        case StopTransfer(task_id) | DeleteStaging(task_id) | DeleteFiles(task_id):
+        case StopTransfer(task_id) | DeleteStaging(task_id):
             return task_id
     return action.task.id
 
@@ -161,7 +151,6 @@ def plan(
     *,
     held: Collection[str] = (),
     probes: Collection[str] = (),
-    deletions: Iterable[str] = (),
     full: bool = False,
     seed: bool = True,
     guard: TaskGuard = nullcontext,
@@ -172,9 +161,9 @@ def plan(
     of them was added. `staged`: staging folders by task id. `tasks`: all tasks of the cluster, to judge those that are not
     assigned here. `transfers`: hand-offs from other nodes by task id.
 
-    `held`: tasks that must not be added to aria2 now. `probes`: tasks that test whether a server is back. `deletions`:
-    tasks whose published files must be deleted. `full`: the disk is full or the data cap is reached; complete downloads
-    are still published. `seed`: completed torrents may continue to upload.
+    `held`: tasks that must not be added to aria2 now. `probes`: tasks that test whether a server is back. `full`: the
+    disk is full or the data cap is reached; complete downloads are still published. `seed`: completed torrents may
+    continue to upload.
     """
     actions: list[Action] = []
     wanted: set[str] = set()
@@ -186,7 +175,7 @@ def plan(
             if ended := _report_published(folder, task) or _publish_complete(folder, task):
                 actions.append(ended)
                 continue
-            if task.holder is not None:
+            if task.holder is not None or task.source:
                 fetching.add(task.id)
                 actions.extend(_fetch(task, folder, download, transfers.get(task.id), full))
                 continue
@@ -210,9 +199,6 @@ def plan(
         with guard(task_id):
             if task_id not in wanted and (action := _check_folder(node, task_id, staged[task_id], tasks)):
                 actions.append(action)
-    # While there is a staging folder, its files may still be published.
-    deletable = (task_id for task_id in deletions if task_id not in staged and task_id not in downloads)
-    actions.extend(map(DeleteFiles, islice(deletable, MAX_DELETIONS)))
     return actions
 
 
@@ -266,7 +252,7 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
 
 def _may_seed(node: str, download: Download, task: Task | None) -> bool:
     """Return whether a completed torrent keeps its staging folder and seeds for as long as its options say."""
-    return download.seeding and task is not None and task.state is TaskState.COMPLETED and task.node == node
+    return download.seeding and task is not None and task.state in DOWNLOADED and task.node == node
 
 
 def _check_folder(
@@ -275,7 +261,7 @@ def _check_folder(
     """Decide about the staging folder of a task that is not assigned here. Keep it while the task may resume here or
     another node may fetch the data. Complete files complete the task, whichever attempt downloaded them."""
     task = tasks.get(task_id)
-    if task is None or task.state in (TaskState.COMPLETED, TaskState.CANCELED):
+    if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
     if ended := _report_published(folder, task) or _publish_complete(folder, task):
         return ended

@@ -39,10 +39,9 @@ class UsageMeter:
 
     def start(self, task: Task, *, resumes: bool) -> None:
         """Count a download that is added to aria2 now. `resumes`: it has partial data, which was counted before."""
-        if not task.source:
-            self._tasks[task.id] = task
-            self._seen[task.id] = Download(gid=task.id, status="waiting")
-            (self._resumed.add if resumes else self._resumed.discard)(task.id)
+        self._tasks[task.id] = task
+        self._seen[task.id] = Download(gid=task.id, status="waiting")
+        (self._resumed.add if resumes else self._resumed.discard)(task.id)
 
     def observe(self, downloads: Mapping[str, Download]) -> None:
         """Count the progress of aria2's downloads since the last call."""

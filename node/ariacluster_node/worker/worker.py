@@ -33,7 +33,6 @@ from ariacluster_node.worker.plan_execution import ActionRunner, PlanResult
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
-    DeleteFiles,
     DeleteStaging,
     RemoveDownload,
     ReportFailed,
@@ -90,6 +89,7 @@ class Worker:
         self._wake()
         context.replica.watch(self._on_applied)
         context.downloader.on_change(self._wake)
+        runner.on_progress = self._wake
 
     # -- public --------------------------------------------------------------------------------------------------
 
@@ -206,7 +206,6 @@ class Worker:
             applied is None
             or applied.members_changed
             or applied.settings_changed
-            or self._replica.state.deletions_on(me)
             or any(task and me in (task.node, *task.spare_nodes) for change in applied.changes for task in change)
         ):
             self._wake()
@@ -311,7 +310,6 @@ class Worker:
         )
         if faulty:
             held = {task.id for task in tasks}
-        deletions = self._replica.state.deletions_on(self._replica.node_id) if self._replica.ready else ()
         planned = reconcile.plan(
             self._replica.node_id,
             tasks,
@@ -322,7 +320,6 @@ class Worker:
             self._handoffs.states(),
             held=held,
             probes={one.probe for outages in self._replica.state.outages.values() for one in outages.values()},
-            deletions=(task_id for task_id in deletions if not self._errors.is_paused(task_id, DeleteFiles.__name__)),
             full=not self._health.writable or bool(self._cap_problem),
             seed=not self._cap_problem,
             guard=self._errors.guard,

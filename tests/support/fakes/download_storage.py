@@ -1,15 +1,25 @@
 """A download folder in memory."""
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Sequence
+import hashlib
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import count
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import TypeVar
 
-from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
 from ariacluster.domain.task import MAX_FILES, FileEntry, Result
-from ariacluster_node.storage.interface import OpenRequest, Partial, PartialFile, PublishRequest, Receipt, StagingFolder
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    ListedFile,
+    Listing,
+    OpenRequest,
+    PublishRequest,
+    Receipt,
+    StagingFolder,
+)
+from ariacluster_node.storage.transfer import whole_file
 
 T = TypeVar("T")
 
@@ -32,8 +42,7 @@ class FakeDownloadStorage:
         self.disk = asyncio.Event()
         self.disk.set()
         self._moved: dict[str, dict[str, bytes]] = {}
-        self._listed: dict[str, dict[str, bytes]] = {}
-        self._arriving: dict[str, _Arriving] = {}
+        self._arriving: dict[str, MemoryIncoming] = {}
 
     def put(self, task_id: str, path: str, data: bytes) -> None:
         self.staging[task_id][path] = data
@@ -57,54 +66,42 @@ class FakeDownloadStorage:
             await _result_or_error(self.open(work.task_id, discard_existing=work.discard_existing)) for work in requests
         ]
 
-    async def delete_files(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        for task_id in task_ids:
-            for path, data in () if self.refusal else self._listed.pop(task_id, {}).items():
-                if self.published.get(path) == data:
-                    del self.published[path]
-        return [Unavailable(self.refusal) if self.refusal else None for _ in task_ids]
+    async def partial_source(self, task_id: str) -> "MemorySource | None":
+        listing = self._describe(task_id)
+        return (
+            MemorySource({file.path: self.staging[task_id][file.path] for file in listing.files}) if listing else None
+        )
 
-    async def describe_partial(self, task_id: str) -> Partial | None:
+    def _describe(self, task_id: str) -> Listing | None:
         files = self.staging.get(task_id, {})
         tops = {path.removesuffix(".aria2") for path in files if path.endswith(".aria2") and files[path]}
         data = [path for path in sorted(files) if path not in _controls(files) and not tops.isdisjoint(_above(path))]
         used = {top for top in tops if any(top in _above(path) and files[path] for path in data)}
         data = [path for path in data if not used.isdisjoint(_above(path))]
         whole = [*data, *(f"{top}.aria2" for top in sorted(used))]
-        return Partial(files=tuple(_partial_file(path, files[path]) for path in whole)) if whole else None
+        return Listing(files=tuple(whole_file(path, len(files[path])) for path in whole)) if whole else None
 
     async def completed_bytes(self, task_id: str) -> int:
-        partial = await self.describe_partial(task_id)
+        partial = self._describe(task_id)
         return sum(file.size for file in partial.files if not file.path.endswith(".aria2")) if partial else 0
 
     async def current_file_name(self, task_id: str) -> str | None:
-        partial = await self.describe_partial(task_id)
+        partial = self._describe(task_id)
         match [file.path for file in partial.files if not file.path.endswith(".aria2")] if partial else []:
             case [name] if "/" not in name and not any(self.staging[task_id][f"{name}.aria2"][6:10]):
                 return name
         return None
 
-    async def read(self, task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
-        held = self.staging.get(task_id, {}).get(file.path, b"")
-        if offset < 0 or length < 0 or offset + length > len(held):
-            raise Unavailable(f"{file.path} has no such bytes any more.")
-        return held[offset : offset + length]
+    async def begin_receiving(self, task_id: str) -> "MemoryIncoming":
+        await self.open(task_id, discard_existing=True)
+        self._arriving[task_id] = MemoryIncoming(self._refuse)
+        return self._arriving[task_id]
 
-    async def begin_receiving(self, task_id: str, partial: Partial) -> None:
+    async def finish_receiving(self, task_id: str, listing: Listing, checksum: str | None = None) -> None:
         self._refuse()
-        _check(partial)
-        self._forget(task_id)
-        self.staging[task_id] = {}
-        self._arriving[task_id] = _Arriving(partial)
-
-    async def write(self, task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        self._refuse()
-        self._arrival(task_id).take(file, offset, data)
-
-    async def finish_receiving(self, task_id: str, partial: Partial) -> None:
-        self._refuse()
-        self.staging[task_id] = self._arrival(task_id).whole(partial)
-        del self._arriving[task_id]
+        if (incoming := self._arriving.pop(task_id, None)) is None:
+            raise Unavailable(f"Nothing is being received for task {task_id}.")
+        self.staging[task_id] = {file.path: bytes(incoming.files[n]) for n, file in enumerate(listing.files, 1)}
 
     async def sync(self, request: PublishRequest) -> None:
         if request.task_id in self.staging and request.task_id not in self.receipts:
@@ -113,14 +110,12 @@ class FakeDownloadStorage:
         await self.disk.wait()
 
     async def _publish(
-        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str
+        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str, _files: object
     ) -> Receipt:
         if any(not path.endswith(".aria2") for path in self.staging.get(task_id, {})):
             self.content_hashes[task_id] = content_hash
         self._refuse()
         known = self.receipts.get(task_id)
-        if known and known.attempt != attempt:
-            raise Unavailable("It was published for another attempt.")
         if known:
             return known
         staged = self.staging.get(task_id, {})
@@ -139,7 +134,6 @@ class FakeDownloadStorage:
                 entries.append(FileEntry(path=target + path[len(top) :], length=len(data)))
         self.content_hashes.pop(task_id, None)
         self._moved[task_id] = {entry.path: self.published[entry.path] for entry in entries}
-        self._listed[task_id] = self._moved[task_id]
         total = sum(entry.length for entry in entries)
         result = Result(total_bytes=total, file_count=len(entries), files=tuple(entries[:MAX_FILES]))
         self.receipts[task_id] = Receipt(attempt=attempt, result=result)
@@ -167,11 +161,6 @@ class FakeDownloadStorage:
         if self.refusal:
             raise Unavailable(self.refusal)
 
-    def _arrival(self, task_id: str) -> "_Arriving":
-        if task_id not in self._arriving:
-            raise Unavailable(f"Nothing is being received for task {task_id}.")
-        return self._arriving[task_id]
-
     def _forget(self, task_id: str) -> None:
         self.receipts.pop(task_id, None)
         self.content_hashes.pop(task_id, None)
@@ -183,25 +172,57 @@ class FakeDownloadStorage:
         return next(name for name in names if name not in taken)
 
 
-class _Arriving:
-    """Incoming files and their received ranges. They are hidden until complete."""
+class MemorySource:
+    """Implement `Source` for these files by path."""
 
-    def __init__(self, partial: Partial) -> None:
-        self._partial = partial
-        self._bytes = {file.path: bytearray(file.size) for file in partial.files}
-        self._came = {file.path: bytearray(file.size) for file in partial.files}
+    def __init__(self, files: Mapping[str, bytes]) -> None:
+        self._files = list(files.items())
 
-    def take(self, file: PartialFile, offset: int, data: bytes) -> None:
-        if file not in self._partial.files or offset < 0 or offset + len(data) > file.size:
-            raise Unavailable(f"{file.path} has no place for these bytes.")
-        self._bytes[file.path][offset : offset + len(data)] = data
-        self._came[file.path][offset : offset + len(data)] = b"1" * len(data)
+    async def listing(self) -> Listing:
+        return Listing(files=tuple(whole_file(path, len(data)) for path, data in self._files))
 
-    def whole(self, partial: Partial) -> dict[str, bytes]:
-        promised = (self._came[file.path][at : at + n] for file in self._partial.files for at, n in file.segments)
-        if partial != self._partial or any(0 in came for came in promised):
-            raise Unavailable("Not all of its bytes have come.")
-        return {path: bytes(data) for path, data in self._bytes.items()}
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        if not (0 < number <= len(self._files) and (data := self._files[number - 1][1][offset : offset + length])):
+            raise Unavailable("There are no such bytes.")
+        return data
+
+    async def digests(self, number: int, first: int) -> bytes:
+        return hashlib.sha256(await self.read(number, first * BLOCK_BYTES, BLOCK_BYTES)).digest()
+
+    def distrust(self) -> None:
+        """There is no other source."""
+
+
+class MemoryIncoming:
+    """Implement `Incoming`. `refuse` may raise before each change."""
+
+    def __init__(self, refuse: Callable[[], None] = lambda: None) -> None:
+        self.files: dict[int, bytearray] = {}
+        self._refuse = refuse
+
+    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+        self._refuse()
+        for number, file in files.items():
+            del self.files.setdefault(number, bytearray())[file.size :]
+        return {number: len(self.files[number]) for number in files}
+
+    async def write(self, number: int, offset: int, data: bytes) -> None:
+        self._refuse()
+        self.files[number] = self.files[number].ljust(offset, b"\0")[:offset] + data
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        return bytes(self.files[number][offset : offset + length])
+
+    async def digest(self, number: int, size: int, block: int) -> bytes:
+        return hashlib.sha256(self.files[number].ljust(size, b"\0")[block * BLOCK_BYTES :][:BLOCK_BYTES]).digest()
+
+    async def truncate(self, number: int, length: int) -> None:
+        del self.files[number][length:]
+
+    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+        self._refuse()
+        for number, file in files.items():
+            self.files[number] = self.files[number].ljust(file.size, b"\0")
 
 
 async def _result_or_error(answer: Awaitable[T]) -> T | Unavailable:
@@ -209,24 +230,6 @@ async def _result_or_error(answer: Awaitable[T]) -> T | Unavailable:
         return await answer
     except Unavailable as error:
         return error
-
-
-def _check(partial: Partial) -> None:
-    """Check that incoming files stay inside the folder and are resumable."""
-    paths = {file.path for file in partial.files}
-    for path in paths:
-        pure = PurePosixPath(path)
-        if str(pure) != path or pure.is_absolute() or ".." in pure.parts or path == "." or "\0" in path:
-            raise InvalidInput(f"{path!r} is no path below the folder of the task.", field="files")
-    for path in paths - _controls(paths):
-        if paths.isdisjoint(f"{top}.aria2" for top in _above(path)):
-            raise InvalidInput(f"{path} has no control file with it.", field="files")
-    if len(paths) != len(partial.files) or not paths - _controls(paths):
-        raise InvalidInput("There is a path twice, or no file at all.", field="files")
-
-
-def _partial_file(path: str, data: bytes) -> PartialFile:
-    return PartialFile(path=path, size=len(data), segments=((0, len(data)),) if data else ())
 
 
 def _above(path: str) -> list[str]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, PayloadTooLarge, Unavailable
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
-from ariacluster_node.cluster.peer_client import FileRange, PeerResponse
+from ariacluster_node.cluster.peer_client import FilesRef, PeerResponse
 from ariacluster_node.cluster.peer_messages import (
     MAX_REPORT,
     Overview,
@@ -16,7 +16,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
-from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.storage.interface import Listing
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
 from ariacluster_node.worker.heartbeats import LeaderStream
 
@@ -28,9 +28,9 @@ class FakePeerClient:
     """Implement `PeerClient` for all nodes of one test. `nodes` by the address of their API (`host:port`).
 
     Nodes in `unreachable` answer no call; `disconnect` ends open report streams. A `key` other than the cluster's is
-    refused. `damage` is applied to every block of a partial download on its way.
+    refused. `damage` is applied to every piece of a transfer on its way.
 
-    `calls` records every call as its name and address, `frames` every report and `blocks` every block (task, path,
+    `calls` records every call as its name and address, `frames` every report and `blocks` every piece (task, file number,
     offset, length) that arrived, `max_concurrent_blocks` how many blocks were requested at the same time.
     """
 
@@ -41,7 +41,7 @@ class FakePeerClient:
         self.damage: Callable[[bytes], bytes] = lambda data: data
         self.calls: list[tuple[str, str]] = []
         self.frames: list[ReportFrame] = []
-        self.blocks: list[tuple[str, str, int, int]] = []
+        self.blocks: list[tuple[str, int, int, int]] = []
         self.max_concurrent_blocks = 0
         self._concurrent_blocks = 0
         self._streams: set[FakeReportStream] = set()
@@ -59,12 +59,6 @@ class FakePeerClient:
         node = await self._call("fetch_files", api_address)
         return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
 
-    async def read_file(self, api_address: str, part: FileRange) -> bytes:
-        return await (await self._call("read_file", api_address)).file_sender.read(part)
-
-    async def file_digest(self, api_address: str, part: FileRange) -> str:
-        return await (await self._call("file_digest", api_address)).file_sender.digest(part)
-
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
     ) -> AbstractAsyncContextManager[PeerResponse]:
@@ -79,26 +73,22 @@ class FakePeerClient:
     async def fetch_document(self, api_address: str, digest: str) -> bytes:
         return await (await self._call("fetch_document", api_address)).documents.read(digest)
 
-    async def describe_partial(self, api_address: str, task_id: str, attempt: int) -> Partial:
-        return await (await self._call("describe_partial", api_address)).handoff_source.describe_partial(
-            task_id, attempt
-        )
+    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+        return await (await self._call("fetch_listing", api_address)).transfer_server.listing(ref)
 
-    async def read_partial(
-        self, api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int
-    ) -> bytes:
+    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         self._concurrent_blocks += 1
         self.max_concurrent_blocks = max(self.max_concurrent_blocks, self._concurrent_blocks)
         try:
-            source = (await self._call("read_partial", api_address)).handoff_source
-            data = await source.read(task_id, attempt, file.path, offset, length)
+            data = await (await self._call("read_data", api_address)).transfer_server.read(ref, number, offset, length)
             await asyncio.sleep(0)
         finally:
             self._concurrent_blocks -= 1
-        if self.damage(data) != data:
-            raise Unavailable(f"A block of {file.path} from {api_address} arrived damaged.")
-        self.blocks.append((task_id, file.path, offset, length))
-        return data
+        self.blocks.append((ref.task_id, number, offset, length))
+        return self.damage(data)
+
+    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
+        return await (await self._call("fetch_digests", api_address)).transfer_server.digests(ref, number, first)
 
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:

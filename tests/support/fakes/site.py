@@ -18,8 +18,8 @@ from ariacluster.protocol.resources import TaskResource
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.state.commands import COMMAND_VERSION, Command, Register, Submit
-from ariacluster_node.storage.interface import PublishedFile
-from ariacluster_node.storage.published_files import FileList, PublishedFiles
+from ariacluster_node.storage.interface import PublishRequest, Receipt
+from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
@@ -93,13 +93,14 @@ class SiteNode(Wiring):
         data = Path(tempfile.mkdtemp(prefix="ariacluster-test-node-"))
         self.data_folder = RecordingDataFolder(data)
         self.download_folder = data / "downloads"
-        self._file_list = FileList(data / "files.sqlite")
-        weakref.finalize(self, _delete, data, self._file_list)
+        self.disk = LocalDownloadStorage(self.download_folder, me.id, data, name)
+        """The real folder with the finished files. The worker doesn't use it."""
+        weakref.finalize(self, _delete, data, self.disk)
         adapters = Adapters(
             clock=self.clock,
             downloader=self.downloader,
             storage=self.storage,
-            published_files=PublishedFiles(self.download_folder, me.id, self._file_list),
+            stored_files=self.disk.files,
             data_folder=self.data_folder,
             peer_client=site.peers,
             peer_addresses=PeerAddresses(),
@@ -135,15 +136,16 @@ class SiteNode(Wiring):
         """Replace the worker with a new one on the same downloader and folders, as after a crash."""
         self.worker = self.create_worker()
 
-    def publish(self, task_id: str, files: Mapping[str, bytes]) -> None:
-        """Write files to the download folder, and list them as the task's."""
-        published = []
-        for path, data in files.items():
-            file = self.download_folder / path
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(data)
-            published.append(PublishedFile(path, len(data), file.stat().st_mtime_ns))
-        self._file_list.record({task_id: published})
+    async def publish(self, task_id: str, files: Mapping[str, bytes], attempt: int = 1) -> Receipt:
+        """Publish files in the real download folder as the task's download."""
+        data = await self.disk.open(task_id, discard_existing=True)
+        for path, content in files.items():
+            (data / path).parent.mkdir(parents=True, exist_ok=True)
+            (data / path).write_bytes(content)
+        [receipt] = await self.disk.publish_all([PublishRequest(task_id, attempt, "")])
+        assert isinstance(receipt, Receipt), receipt
+        await self.disk.discard_all([task_id])
+        return receipt
 
     def task(self, task_id: str) -> Task:
         return self.replica.state.tasks[task_id]
@@ -153,8 +155,8 @@ class SiteNode(Wiring):
         return lambda: self.task(task_id).state.value if task_id in self.replica.state.tasks else "gone"
 
 
-def _delete(data: Path, file_list: FileList) -> None:
-    file_list.close()
+def _delete(data: Path, disk: LocalDownloadStorage) -> None:
+    disk.close()
     shutil.rmtree(data, ignore_errors=True)
 
 

@@ -1,0 +1,137 @@
+"""Describe the copies and transfers of tasks for the API."""
+
+import posixpath
+from collections.abc import Sequence
+from typing import Any
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.messages import message, to_text
+from ariacluster.protocol.resources import LocationResource, NamedId, TransferResource
+from ariacluster.time_zones import to_datetime
+from ariacluster_node.files import copy_placement
+from ariacluster_node.files.copy_scheduler import free_space
+from ariacluster_node.scheduler.placement import Candidate
+from ariacluster_node.state.api_resources import last_seen, offline_message
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import WantCopy
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of, senders_of, size_of, stored_bytes
+from ariacluster_node.system.status_report import Progress
+
+
+class CopyResources:
+    """Describes tasks with the nodes as they are at `now` (ms since the epoch)."""
+
+    def __init__(self, state: ClusterState, candidates: Sequence[Candidate], now: int) -> None:
+        self._state = state
+        self._folders = folders_of(state.members)
+        self._nodes = {candidate.id: candidate for candidate in candidates}
+        self._free = free_space(candidates)
+        self._now = to_datetime(now)
+
+    def describe(self, task: Task) -> tuple[str, dict[str, Any]]:
+        """Return what the task's files wait for, if anything, and the fields of `TaskResource` about them."""
+        if task.source and task.state is TaskState.DOWNLOADING and (source := self._state.tasks.get(task.source)):
+            return message("copy.from", nodes=[member.name for member in senders_of(source, self._folders)]), {}
+        if not task.copies and task.result is None:
+            return "", {}
+        places = [
+            (copy, self._location(task, copy, member))
+            for copy in task.copies
+            if copy.state is not CopyState.WANTED and copy.folder in self._folders
+            for member in sorted(self._folders[copy.folder].members, key=lambda member: member.id != task.node)
+            if member.id in self._nodes
+        ]
+        locations = [place for copy, place in places if copy.state in HAS_FILES]
+        damaged = [place for copy, place in places if copy.state not in HAS_FILES]
+        unavailable = _unavailable(locations, damaged) if task.result else ""
+        transfers = self._transfers(task, unavailable)
+        fields: dict[str, Any] = {
+            "locations": locations,
+            "damaged": damaged,
+            "transfers": transfers,
+            "stored_bytes": stored_bytes(task, self._folders),
+            "delivering": task.state is TaskState.DELIVERING
+            or (bool(locations) and any(one.reachable for one in transfers)),
+        }
+        if locations and all(place.node.id != task.node or place.surplus for place in locations):
+            fields |= {"worker_id": locations[0].node.id, "worker_name": locations[0].node.name}
+        return unavailable or self._reason(task, transfers) if task.result else "", fields
+
+    def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
+        view, reason = self._nodes[member.id].view, copy.damage or ("" if copy.job else copy.error)
+        if member.folder_away:
+            reason = message("file_error.folder_away", node=member.name)
+        files = task.files_in(copy)
+        depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
+        tops = {"/".join(file.path.split("/")[:depth]) for file in files}
+        progress = self._progress(task, self._folders[copy.folder].keeper(task))
+        return LocationResource(
+            node=NamedId(member.id, member.name),
+            path=posixpath.join(member.download_folder, tops.pop() if len(tops) == 1 else task.spec.dir).rstrip("/"),
+            online=view.online and not member.folder_away and copy.state is not CopyState.AWAY,
+            last_seen=None if view.online else last_seen(view, self._now),
+            state=CopyState.AWAY if member.folder_away and copy.state in HAS_FILES else copy.state,
+            reason=to_text(reason),
+            reason_code=reason,
+            surplus=copy.surplus,
+            verifying=copy.verify,
+            verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
+        )
+
+    def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
+        """Return the jobs, and those that the leader is about to add, deliveries first."""
+        jobs = {copy.folder: copy for copy in task.copies if copy.job}
+        for command in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
+            if isinstance(command, WantCopy):
+                jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
+        ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
+        return [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
+
+    def _transfer(self, task: Task, copy: Copy, unavailable: str) -> TransferResource:
+        member = self._folders[copy.folder].keeper(task)
+        node, progress = self._nodes.get(member.id), self._progress(task, member)
+        obstacle = ""
+        if node is None or not node.view.online:
+            obstacle = message("unavailable.offline", node=member.name)
+        elif member.drain_until is not None:
+            obstacle = message("unavailable.draining", node=member.name)
+        elif member.folder_away:
+            obstacle = message("file_error.folder_away", node=member.name)
+        running = progress if progress and progress.active and not obstacle else None
+        reason = "" if running else obstacle or unavailable or copy.error or (node.problem if node else "")
+        return TransferResource(
+            node=NamedId(member.id, member.name),
+            state="running" if running else "failed" if reason and reason == copy.error else "waiting",
+            completed_bytes=min(running.completed, running.total) if running else 0,
+            total_bytes=running.total if running else size_of(task),
+            speed=running.speed if running else 0,
+            reachable=not obstacle,
+            reason=to_text(reason),
+            reason_code=reason,
+        )
+
+    def _reason(self, task: Task, transfers: list[TransferResource]) -> str:
+        is_delivering = task.state is TaskState.DELIVERING
+        if moving := [one for one in transfers if not one.reason]:
+            percent = 100 * sum(one.completed_bytes for one in moving) // max(1, sum(one.total_bytes for one in moving))
+            code = "copy.delivering" if is_delivering else "copy.to"
+            return message(code, nodes=[one.node.name for one in moving], percent=percent)
+        if transfers:
+            blocked = max(transfers, key=lambda one: one.reachable)
+            return message("copy.waiting", node=blocked.node.name, reason=blocked.reason_code)
+        return message("file_error.no_target", node=task.spec.deliver_to) if is_delivering else ""
+
+    def _progress(self, task: Task, member: Member) -> Progress | None:
+        report = self._nodes[member.id].view.report if member.id in self._nodes else None
+        return report.copies.get(task.id) if report else None
+
+
+def _unavailable(locations: list[LocationResource], damaged: list[LocationResource]) -> str:
+    """Say why nobody can get the files now; empty if they are available."""
+    if not locations:
+        return message("file_error.lost", reason=damaged[0].reason_code) if damaged else "file_error.node_removed"
+    if any(one.online for one in locations):
+        return ""
+    first = locations[0]
+    return first.reason_code if first.state == CopyState.AWAY else offline_message(first.node.name, first.last_seen)

@@ -1,0 +1,298 @@
+"""The work on one task's files in this node's download folder: fetch, check and drop its copy, and report the result."""
+
+import asyncio
+import time
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
+from ariacluster.messages import shorten
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.copy_placement import SOURCE_ERROR
+from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
+from ariacluster_node.state.commands import DropCopy, ReportCopy
+from ariacluster_node.state.file_commands import MAX_LOST_FILES
+from ariacluster_node.state.file_locations import Folders, copy_hash, differing_paths, folders_of, may_drop, senders_of
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.stored_files import Findings, Proof, StoredFiles
+from ariacluster_node.storage.transfer import IncomingFiles, Transfer
+from ariacluster_node.system.status_report import Progress
+
+log = structlog.get_logger()
+
+MAX_TRANSFERS = 2
+"""Transfers that fetch at the same time. One doesn't always fill a link; more would only delay each other."""
+
+PROOF_S = 60.0
+"""Seconds for which a check of another copy allows a deletion. Wall time, because that goes on while a machine sleeps."""
+
+
+class CopyWork:
+    """Its caller runs one piece of work per task at a time, except for `check` and `prove`. All raise `AriaClusterError`."""
+
+    def __init__(self, replica: Replica, files: StoredFiles, peers: PeerClient, bandwidth: Bandwidth) -> None:
+        self.transfers: dict[str, Transfer] = {}
+        self._replica = replica
+        self._files = files
+        self._peers = peers
+        self._bandwidth = bandwidth
+        self._slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self._verified: dict[str, int] = {}
+
+    def progress(self) -> dict[str, Progress]:
+        """Return the progress of the transfers and verifications by task id."""
+        return {task_id: Progress(attempt=0, completed=done) for task_id, done in self._verified.items()} | {
+            task_id: Progress(attempt=0, completed=one.completed, total=one.total, speed=one.speed, active=True)
+            for task_id, one in self.transfers.items()
+            if one.is_active
+        }
+
+    def is_keeper(self, task: Task) -> bool:
+        folder = self._folders().get(self._files.folder)
+        return folder is not None and folder.keeper(task).id == self._replica.node_id
+
+    # -- check ----------------------------------------------------------------------------------------------------
+
+    async def check(self, task: Task, *, reread: bool = False, **report: Any) -> Findings:
+        """Check the task's copy, and report what the table doesn't know yet. `report`: further fields of `ReportCopy`."""
+        assert task.result is not None
+
+        def on_read(length: int) -> None:
+            if reread:
+                self._verified[task.id] = self._verified.get(task.id, 0) + length
+
+        try:
+            findings = await self._files.check(task.result.manifest, reread=reread, on_read=on_read)
+            if reread:
+                await self._files.hash(task.result.manifest)
+            await self._report(task, findings, verified=reread, **report)
+        finally:
+            if reread:
+                self._verified.pop(task.id, None)
+        return findings
+
+    async def _report(self, task: Task, findings: Findings, **fields: Any) -> None:
+        """Report the findings about the copy as it is in `task`. The cluster refuses them if that has changed since."""
+        assert task.result is not None
+        copy, faults = task.copy_in(self._files.folder), findings.faults
+        away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
+        damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
+        found = ReportCopy(
+            task=task.id,
+            folder=self._files.folder,
+            manifest=task.result.manifest,
+            expected=copy_hash(copy),
+            state=CopyState.AWAY if away else CopyState.DAMAGED if damage else CopyState.STORED,
+            paths=differing_paths(task.result, [file.path for file in findings.files.values()]),
+            damage=shorten(damage.message, MAX_MESSAGE_CHARS) if damage else "",
+            lost_files=tuple(faults)[:MAX_LOST_FILES],
+            error=copy.error if copy else "",
+        )
+        report = replace(found, **fields)
+        if copy is None or report != replace(
+            report, state=copy.state, paths=copy.paths, damage=copy.damage, arrived=False, verified=False
+        ):
+            log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")
+            await self._replica.propose([report])
+
+    async def report_error(self, task_id: str, error: str) -> None:
+        """Show why the job or the deletion of the task's copy has failed."""
+        task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
+        if task and (copy := task.copy_in(self._files.folder)) and (copy.job or copy.surplus) and copy.error != error:
+            await self._replica.propose([replace(self._unchanged(task, copy), error=error)])
+
+    def _unchanged(self, task: Task, copy: Copy) -> ReportCopy:
+        return ReportCopy(
+            task=task.id,
+            folder=copy.folder,
+            manifest=task.result.manifest if task.result else "",
+            expected=copy_hash(copy),
+            state=copy.state,
+            paths=copy.paths,
+            damage=copy.damage,
+        )
+
+    # -- fetch ----------------------------------------------------------------------------------------------------
+
+    async def fetch(self, task: Task, copy: Copy) -> None:
+        """Do the copy's job: get the files that it lacks. Return without them if no node can send them now."""
+        manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
+        if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
+            await self.check(task, arrived=True)  # they have arrived once, whatever the user has done with them since
+            return
+        numbers = None
+        if manifest:
+            findings = await self._files.check(manifest.id)
+            await self._report(task, findings, arrived=not findings.faults)
+            if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
+                raise away
+            if not (numbers := set(findings.faults)):
+                return
+        if not self._locate(task.id)[1]:
+            return
+        incoming = await self._files.incoming_folder(task.id, manifest.dir if manifest else task.spec.dir)
+        source = PeerSource(self._peers, lambda: self._locate(task.id), lambda: self._upstream(task.id))
+        into = IncomingFiles(incoming, self._replica.state.settings.min_free)
+        transfer = Transfer(source, into, throttles=[self._bandwidth.throttle], slots=self._slots)
+        self.transfers[task.id] = transfer
+        try:
+            with self._bandwidth.used_by(transfer):
+                listing = await transfer.run(numbers)
+            # This node may have been cut off, and the task removed or its job given to another node of this folder.
+            await self._replica.sync()
+            task = await self._still_wanted(task, source.listed, listing, is_new=manifest is None)
+            assert task.result is not None
+            new = Manifest(id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir)
+            manifest = await self._files.add(manifest or new, listing, numbers, incoming)
+        except AriaClusterError as error:
+            if error is source.error:
+                raise Unavailable(SOURCE_ERROR, error=error.message) from None
+            raise
+        finally:
+            del self.transfers[task.id]
+        log.info("copy arrived", task=task.id, bytes=transfer.total)
+        await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
+
+    async def _still_wanted(self, before: Task, listed: FilesRef | None, listing: Listing, *, is_new: bool) -> Task:
+        task = self._current(before.id)
+        copy, result = task.copy_in(self._files.folder), task.result
+        if not (copy and copy.job and result and listed and self.is_keeper(task) and task.spec.dir == before.spec.dir):
+            raise NotReady("file_error.outdated")
+        if listed.version != result.manifest or is_new == bool(
+            await self._files.from_manifests(lambda known: known.get(result.manifest))
+        ):
+            raise NotReady("file_error.outdated")
+        if (len(listing.files), listing.length, sum(file.size for file in listing.files)) != (
+            result.file_count,
+            result.total_bytes,
+            result.total_bytes,
+        ):
+            raise NotFound("failure.copy")
+        return task
+
+    def _locate(self, task_id: str) -> tuple[FilesRef, list[Member]]:
+        task = self._current(task_id)
+        senders = [member for member in senders_of(task, self._folders()) if member.folder != self._files.folder]
+        if task.result is None:
+            return FilesRef(task.id, FilesKind.RUNNING, str(task.attempt)), senders
+        return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
+
+    def _upstream(self, task_id: str) -> list[Member]:
+        """Return the nodes before this one in the chain. Deliveries come first. Nodes with speed limits hold nobody up."""
+        task, folders = self._current(task_id), self._folders()
+        order = sorted(task.copies, key=lambda copy: (copy.job is not CopyJob.DELIVERY, copy.folder))
+        chain: list[Member] = []
+        for copy in order:
+            if copy.folder == self._files.folder:
+                break
+            if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
+                keeper = folders[copy.folder].keeper(task)
+                is_limited = keeper.limits.download_limit or keeper.limits.upload_limit
+                if copy.state in (CopyState.WANTED, CopyState.STORED) and not (is_limited or copy.original):
+                    chain.insert(0, keeper)
+        return chain
+
+    # -- drop -----------------------------------------------------------------------------------------------------
+
+    async def drop(self, task: Task, copy: Copy, arrivals: Mapping[str, float]) -> None:
+        """Delete a surplus copy if the others allow it. `arrivals`: see `_proof`."""
+        assert task.result is not None
+        others = [folder for folder in self._stored(task) if folder != copy.folder]
+        if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
+            if copy.state is CopyState.DROPPING:  # the permission has expired, so the copy counts again
+                await self.check(task, error="")
+            return
+        own = await self._contents(task.result.manifest)
+        kept, proof = await self._proof(task, others, own, arrivals)
+        await self._replica.change(DropCopy(task.id, copy.folder, kept))
+        await self._delete(task.id, task.result.manifest, proof)
+        await self._files.from_manifests(
+            lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
+        )
+        if (current := self._replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
+            gone = replace(
+                self._unchanged(current, dropped),
+                manifest=task.result.manifest,
+                state=CopyState.WANTED,
+                paths=None,
+                damage="",
+            )
+            await self._replica.propose([gone])
+
+    async def drop_removed(self, task: Task, arrivals: Mapping[str, float]) -> None:
+        """Finish the delivery of a task that was removed from the list the moment it was completed, as importers do."""
+        if task.result and may_drop(task, self._files.folder, arrivals):
+            proof = Proof(await self._contents(task.result.manifest), min(arrivals.values()) + PROOF_S)
+            await self._delete(task.id, task.result.manifest, proof)
+
+    async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
+        """Delete those files of an attempt that has lost which a copy of the task has, too."""
+        if not (stored := self._stored(task)) or await self._files.is_staged(task.id):
+            return
+        _, proof = await self._proof(task, stored, await self._contents(manifest_id), {}, needed=1)
+        await self._replica.sync()  # otherwise that attempt might be the newer one
+        if self._current(task.id).result == task.result and not await self._delete(task.id, manifest_id, proof):
+            await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
+
+    async def prove(self, ref: FilesRef) -> None:
+        """Hash this folder's copy, and return if it is intact now. Otherwise raise its fault."""
+        await self._contents(ref.version)
+        findings = await self._files.check(ref.version)  # again, because that may have taken hours
+        if ref.folder != self._files.folder or not findings.files:
+            raise self._files.unknown()
+        if findings.faults:
+            raise next(iter(findings.faults.values()))
+
+    async def _proof(
+        self, task: Task, folders: Sequence[str], own: set[bytes], arrivals: Mapping[str, float], needed: int = 0
+    ) -> tuple[tuple[str, ...], Proof]:
+        """Return enough folders whose copies are intact, and the files of `own` that all of them have. `arrivals`: when the
+        files have just arrived in folders, which is as good as a check. A user may take them away from there at once."""
+        assert task.result is not None
+        needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
+        proven = {folder: at for folder, at in arrivals.items() if folder in folders}
+        error: AriaClusterError = NotReady("file_error.outdated")
+        for folder in folders:
+            if len(proven) < needed and folder not in proven and (nodes := self._folders().get(folder)):
+                ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
+                try:
+                    listing = await self._peers.fetch_listing(nodes.keeper(task).api_address, ref)
+                except AriaClusterError as refusal:
+                    error = refusal
+                    continue
+                proven[folder], own = time.time(), own & {file.digests for file in listing.files}
+        if len(proven) < max(1, needed):
+            raise Unavailable("copy.unproven", error=error.message)
+        return tuple(proven), Proof(own, min(proven.values()) + PROOF_S)
+
+    async def _contents(self, manifest_id: str) -> set[bytes]:
+        """Check and hash the files, and return the digests of those that are intact."""
+        await self._files.hash(manifest_id)
+        files, faults, _ = await self._files.check(manifest_id)
+        return {file.digests for number, file in files.items() if number not in faults and file.is_hashed}
+
+    async def _delete(self, task_id: str, manifest_id: str, proof: Proof) -> Collection[str]:
+        kept = await self._files.delete(manifest_id, proof)
+        log.info("copy dropped", task=task_id, files_kept=len(kept))
+        return kept
+
+    def _stored(self, task: Task) -> list[str]:
+        folders = self._folders()
+        stored = (copy.folder for copy in task.copies if copy.state is CopyState.STORED)
+        return [folder for folder in stored if folder in folders and not folders[folder].is_lost]
+
+    def _folders(self) -> Folders:
+        return folders_of(self._replica.state.members)
+
+    def _current(self, task_id: str) -> Task:
+        if (task := self._replica.state.tasks.get(task_id)) is None:
+            raise NotReady("file_error.outdated")
+        return task

@@ -1,0 +1,247 @@
+"""Transfers between nodes: `PeerSource` fetches, `TransferServer` answers, and `Bandwidth` shares the speed limit with aria2.
+
+Nodes that get the same files at the same time form a chain, so that each link carries them once in each direction.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
+
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
+from ariacluster.domain.member import Member
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.interface import DIGEST_BYTES, Listing, Source
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.transfer import PIECE_BYTES, Transfer, check_lengths, whole_file
+from ariacluster_node.system.concurrency import Throttle
+
+T = TypeVar("T")
+
+RETRY_DELAY_S = 0.2
+
+NOT_READY_S = 10.0
+"""Seconds to wait for a node that has not applied the same log entries yet, or is moving the files into place."""
+
+UPSTREAM_S, UPSTREAM_HOP_S = 1.0, 0.3
+"""Seconds to wait for a piece from the node before this one in a chain, and what each node before that adds. A slower one is
+passed over for as long, and then for twice as long each time."""
+
+MAX_PASS_OVER_S = 300.0
+
+SENDING_S = 2.0
+"""Seconds after its last piece for which a node counts as sending."""
+
+
+class PeerSource:
+    """Implement `Source` with the nodes that `locate` returns now, together with the name of the files there.
+
+    `upstream`: the nodes that get the same files before this one, the nearest first. `patience`: for how many seconds each kind
+    of error is retried.
+    """
+
+    def __init__(
+        self,
+        peers: PeerClient,
+        locate: Callable[[], tuple[FilesRef, Sequence[Member]]],
+        upstream: Callable[[], Sequence[Member]] = list,
+        patience: Mapping[type[AriaClusterError], float] | None = None,
+    ) -> None:
+        self.listed: FilesRef | None = None
+        """The name of the files in the last listing."""
+        self.error: AriaClusterError | None = None
+        """The last error that this source has raised."""
+        self._peers = peers
+        self._locate = locate
+        self._upstream = upstream
+        self._patience = patience or {NotReady: NOT_READY_S}
+        self._is_trusting = True
+        self._failed_at: dict[str, float] = {}
+        self._passed_over: dict[str, tuple[float, float]] = {}
+        """Until when (loop time) a node of the chain is left out, and for how long that was."""
+
+    async def listing(self) -> Listing:
+        async def ask(address: str, ref: FilesRef) -> Listing:
+            listing = await self._peers.fetch_listing(address, ref)
+            await asyncio.to_thread(check_lengths, listing)
+            self.listed = ref
+            return listing
+
+        return await self._ask(ask)
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        chain = [
+            one for one in self._upstream() if self._is_trusting and self._passed_over.get(one.id, (0,))[0] < _now()
+        ]
+        if chain:
+            nearest, timeout = chain[0], UPSTREAM_S + UPSTREAM_HOP_S * len(chain)
+            ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING)
+            try:
+                async with asyncio.timeout(timeout):
+                    return await self._peers.read_data(nearest.api_address, ref, number, offset, length)
+            except (AriaClusterError, TimeoutError):
+                until, seconds = self._passed_over.get(nearest.id, (0.0, timeout / 2))
+                if until < _now():
+                    self._passed_over[nearest.id] = _now() + (seconds := min(2 * seconds, MAX_PASS_OVER_S)), seconds
+
+        def ask(address: str, ref: FilesRef) -> Awaitable[bytes]:
+            is_suspect = ref.kind is FilesKind.STORED and not self._is_trusting
+            return self._peers.read_data(
+                address, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
+            )
+
+        return await self._ask(ask)
+
+    async def digests(self, number: int, first: int) -> bytes:
+        return await self._ask(lambda address, ref: self._peers.fetch_digests(address, ref, number, first))
+
+    def distrust(self) -> None:
+        self._is_trusting = False
+
+    async def _ask(self, request: Callable[[str, FilesRef], Awaitable[T]]) -> T:
+        began = _now()
+        while True:
+            ref, senders = self._locate()
+            errors: list[AriaClusterError] = []
+            for member in sorted(senders, key=lambda member: self._failed_at.get(member.id, 0)):
+                try:
+                    return await request(member.api_address, ref)
+                except AriaClusterError as error:
+                    self._failed_at[member.id] = _now()
+                    errors.append(error)
+            waited = _now() - began
+            if not any(
+                isinstance(error, kind) and waited < limit for error in errors for kind, limit in self._patience.items()
+            ):
+                self.error = errors[0] if errors else NotFound("failure.copy")
+                raise self.error
+            await asyncio.sleep(RETRY_DELAY_S)
+
+
+class StoredSource:
+    """Implement `Source` for a copy in this node's folder. `on_fault` is called if a file is missing or changed. If the copy
+    `is_suspect`, each block is checked before it is sent: a disk may change bytes without a trace."""
+
+    def __init__(
+        self, files: StoredFiles, manifest_id: str, on_fault: Callable[[], None], *, is_suspect: bool = False
+    ) -> None:
+        self._files = files
+        self._manifest_id = manifest_id
+        self._on_fault = on_fault
+        self._is_suspect = is_suspect
+
+    async def listing(self) -> Listing:
+        manifest = await self._files.from_manifests(lambda manifests: manifests.get(self._manifest_id))
+        if manifest is None or manifest.moves:
+            self._on_fault()
+            raise NotFound("failure.copy")
+        return Listing(files=tuple(whole_file(one.name, one.size, one.modified, one.digests) for one in manifest.files))
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        with self._reporting():
+            return await self._files.read(self._manifest_id, number, offset, length, is_suspect=self._is_suspect)
+
+    async def digests(self, number: int, first: int) -> bytes:
+        with self._reporting():
+            return (await self._files.digests(self._manifest_id, number, first))[first * DIGEST_BYTES :]
+
+    def distrust(self) -> None:
+        self._is_suspect = True
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        try:
+            yield
+        except AriaClusterError:
+            self._on_fault()
+            raise
+
+
+class Bandwidth:
+    """Divides a node's download limit between aria2 and the transfers: everything that runs gets the same."""
+
+    def __init__(self) -> None:
+        self.throttle = Throttle(lambda: self._part(self._active))
+        self.sent_at = float("-inf")
+        """When (loop time) this node last sent a piece."""
+        self._transfers: list[Transfer] = []
+        self._limit = self._downloads = 0
+
+    @property
+    def speed(self) -> int:
+        """Bytes per second that the transfers receive."""
+        return sum(transfer.speed for transfer in self._transfers)
+
+    @property
+    def is_sending(self) -> bool:
+        return _now() - self.sent_at < SENDING_S
+
+    def divide(self, limit: int, downloads: int) -> int:
+        """Note the limit (bytes/s, 0 for none) and how many downloads run. Return aria2's part."""
+        self._limit, self._downloads = limit, downloads
+        return self._part(downloads)
+
+    @contextmanager
+    def used_by(self, transfer: Transfer) -> Iterator[None]:
+        self._transfers.append(transfer)
+        try:
+            yield
+        finally:
+            self._transfers.remove(transfer)
+
+    @property
+    def _active(self) -> int:
+        return sum(transfer.is_active for transfer in self._transfers)
+
+    def _part(self, users: int) -> int:
+        return max(1, self._limit * users // (self._downloads + self._active)) if self._limit and users else self._limit
+
+
+class TransferServer:
+    """Answers the requests of other nodes' transfers, within this node's upload limit.
+
+    `sources` opens each kind of files. `pass_on` reads those that are arriving.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        bandwidth: Bandwidth,
+        sources: Mapping[FilesKind, Callable[[FilesRef], Awaitable[Source]]],
+        pass_on: Callable[[FilesRef, int, int, int], Awaitable[bytes]],
+    ) -> None:
+        self._pass_on = pass_on
+        self._replica = replica
+        self._bandwidth = bandwidth
+        self._sources = sources
+        self._throttle = Throttle(self._upload_limit)
+
+    async def listing(self, ref: FilesRef) -> Listing:
+        return await (await self._open(ref)).listing()
+
+    async def read(self, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        if not 0 < length <= PIECE_BYTES:
+            raise InvalidInput("peer.range", most=PIECE_BYTES, field="length")
+        # A hand-off gives up if it is slow, and frees a node that may be about to stop.
+        length = length if ref.kind is FilesKind.PARTIAL else await self._throttle.take(length)
+        self._bandwidth.sent_at = _now()
+        if ref.kind is FilesKind.ARRIVING:
+            return await self._pass_on(ref, number, offset, length)
+        return await (await self._open(ref)).read(number, offset, length)
+
+    async def digests(self, ref: FilesRef, number: int, first: int) -> bytes:
+        return await (await self._open(ref)).digests(number, first)
+
+    async def _open(self, ref: FilesRef) -> Source:
+        if ref.kind not in self._sources:
+            raise NotFound("failure.copy")
+        return await self._sources[ref.kind](ref)
+
+    def _upload_limit(self) -> int:
+        member = self._replica.state.members.get(self._replica.node_id)
+        return member.limits.upload_limit if member else 0
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

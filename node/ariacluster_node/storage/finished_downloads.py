@@ -1,0 +1,260 @@
+"""Turn complete downloads into published files: sync them, hash small ones, and copy them if their `dir` is on another disk."""
+
+import hashlib
+import os
+import secrets
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.task import MAX_FILES, FileEntry, Result
+from ariacluster_node.storage.download_folder import DownloadFolder, in_thread
+from ariacluster_node.storage.interface import BLOCK_BYTES, Listing, PublishRequest, Receipt, StagedFile, StagingFolder
+from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
+from ariacluster_node.storage.partial_downloads import finished_files
+from ariacluster_node.storage.publisher import Publisher, attempt
+from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+
+log = structlog.get_logger()
+
+_COMPLETE = "whole"
+"""File that marks a download as complete, see `_Mark`."""
+
+_LINKS = "twin"
+"""Folder with hard links to the data. They are published while aria2 seeds the originals."""
+
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+_PROCESS_ID = secrets.token_hex(8)
+
+_SYNC_THREADS = 16
+"""Concurrent fsyncs. They share the disk's flushes, for which aria2 waits, too."""
+
+_SYNC_POOL = ThreadPoolExecutor(_SYNC_THREADS, "fsync")
+"""Its threads stay, because starting one takes milliseconds while the event loop holds Python's global lock."""
+
+
+class _Mark(msgspec.Struct, frozen=True):
+    """What a complete download was asked for (`StagingFolder.content_hash`), and its files. Until they are synced, it has the
+    boot id and is valid only until the next reboot."""
+
+    content: int | None
+    files: tuple[StagedFile, ...]
+    boot: str = ""
+
+
+class FinishedDownloads:
+    """Publishes the downloads of one node. Blocking, except for `copy_to_disk`. The caller holds the locks of the tasks."""
+
+    def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher) -> None:
+        self._folder = folder
+        self._manifests = manifests
+        self._publisher = publisher
+        self._warned: set[str] = set()
+        self._is_synced: dict[str, bool] = {}
+        """False if the task's fsync has failed: Linux reports a lost write only once."""
+        self._copied: dict[str, tuple[Path, Listing]] = {}
+        """The folder on another disk that has the task's files, and their digests."""
+
+    def receipt_of(self, task_id: str) -> Manifest | None:
+        """Return the manifest that was made from the task's staging folder, whether that still exists or not."""
+        node = self._folder.staging.name
+        own = (head for head in self._manifests.heads_of(task_id) if head.downloader == node)
+        return next((self._manifests.get(head.id) for head in own), None)
+
+    def has_lost_data(self, task_id: str) -> bool:
+        return self._is_synced.get(task_id) is False
+
+    def forget(self, task_id: str) -> None:
+        """Forget everything about the task's data, because it changes."""
+        self._is_synced.pop(task_id, None)
+        self._copied.pop(task_id, None)
+        with suppress(FileNotFoundError, NotADirectoryError):
+            os.unlink(self._folder.of_task(task_id) / _COMPLETE)
+
+    def inspect(self, task_id: str) -> StagingFolder:
+        """Return how far the task is published, after finishing a publication that a crash has interrupted."""
+        manifest = None
+        try:
+            if (data := self._folder.data_of(task_id)) and (manifest := self.receipt_of(task_id)):
+                return StagingFolder(self._receipt(self._publisher.finish(manifest) if manifest.moves else manifest))
+        except Exception as error:  # one folder must not stop the scan of all
+            if task_id not in self._warned:  # log once; this runs repeatedly
+                self._warned.add(task_id)
+                log.warning("publication not finished", task=task_id, error=str(error), exc_info=error)
+            return StagingFolder(None, content_hash=manifest.content if manifest else None)
+        mark = self._mark_of(task_id)
+        is_there = data and mark and mark.files and all(os.path.lexists(data / file.path) for file in mark.files)
+        return StagingFolder(None, content_hash=mark.content if mark and is_there else None)
+
+    def sync(self, request: PublishRequest) -> bool:
+        """Mark the download as complete, and sync it. Return False if there is nothing to publish."""
+        if self._folder.data_of(request.task_id) is None or self.receipt_of(request.task_id):
+            return False
+        files = self._files_of(request)
+        self._mark_complete(request, files, _boot_id())
+        self._sync(request.task_id, files)
+        self._mark_complete(request, files)
+        return True
+
+    async def copy_to_disk(self, request: PublishRequest) -> None:
+        """Copy the files to the disk of their `dir`, if that is another one. Raises `Unavailable`."""
+        task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
+
+        def prepare() -> tuple[Path, Listing] | None:
+            folder = self._folder.staging_for(request.dir) / task_id
+            if folder in (data.parent, self._copied.get(task_id, (None,))[0]) or self.receipt_of(task_id):
+                return None
+            files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
+            folder.mkdir(exist_ok=True)
+            return folder, Listing(files=tuple(whole_file(path, one.st_size, one.st_mtime_ns) for path, one in files))
+
+        if found := await in_thread("storage.cannot_publish", prepare):
+            folder, listing = found
+            listing = await Transfer(FolderSource(data, listing), IncomingFiles(folder)).run()
+            self._copied[task_id] = folder, listing
+
+    def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
+        """Publish a batch. Raises `OSError` and `Unavailable` if all fail."""
+        with self._manifests.current():
+            known = {request.task_id: self.receipt_of(request.task_id) for request in requests}
+        new = [request for request in requests if known[request.task_id] is None]
+
+        def describe(some: Sequence[PublishRequest]) -> dict[str, tuple[Manifest, list[StagedFile]] | Unavailable]:
+            return {request.task_id: attempt("storage.cannot_write", self._describe, request) for request in some}
+
+        # Several files are synced concurrently, so that they share a journal commit.
+        parts = [new[start::_SYNC_THREADS] for start in range(min(_SYNC_THREADS, len(new)))]
+        described = (_SYNC_POOL.map if len(parts) > 1 else map)(describe, parts)
+        found = {task_id: one for part in described for task_id, one in part.items()}
+        results: dict[str, Manifest | Unavailable] = {task_id: one for task_id, one in known.items() if one}
+        reserved: set[str] = set()
+        for request in new:
+            if isinstance(one := found[request.task_id], Unavailable):
+                results[request.task_id] = one
+            else:
+                results[request.task_id] = attempt("storage.cannot_publish", self._plan, request, *one, reserved)
+        pending = [one for one in results.values() if isinstance(one, Manifest) and one.moves]
+        published = attempt("storage.cannot_write", self._publisher.publish_all, pending)
+        for index, manifest in enumerate(pending):
+            results[manifest.task] = published if isinstance(published, Unavailable) else published[index]
+        for request in new:
+            one = found[request.task_id]
+            if isinstance(results[request.task_id], Unavailable) and not isinstance(one, Unavailable):
+                self._mark_complete(request, one[1])
+        ordered = (results[request.task_id] for request in requests)
+        return [one if isinstance(one, Unavailable) else self._receipt(one) for one in ordered]
+
+    def _describe(self, request: PublishRequest) -> tuple[Manifest, list[StagedFile]]:
+        """Sync the download, and return its manifest without paths."""
+        folder = self._folder.of_task(request.task_id)
+        if not (real_folder(folder) and real_folder(data := folder / DATA)):
+            raise Unavailable("storage.no_files", id=request.task_id, folder=self._folder.root)
+        staged = self._files_of(request)
+        self._sync(request.task_id, staged)
+        sizes = [os.lstat(data / file.path).st_size for file in staged]
+        digests = [b""] * len(staged)
+        if copied := self._copied.get(request.task_id):
+            digests = [file.digests for file in copied[1].files]
+        elif sum(sizes) <= BLOCK_BYTES:  # this takes less time than the fsync
+            digests = [
+                hashlib.sha256((data / f.path).read_bytes()).digest() if n else b""
+                for f, n in zip(staged, sizes, strict=True)
+            ]
+        names = [file.name for file in staged]
+        if request.name and len(names) == 1 and "/" not in names[0]:
+            names = [request.name]
+        files = (
+            ManifestFile(name=name, size=size, modified=0, digests=hashed)
+            for name, size, hashed in zip(names, sizes, digests, strict=True)
+        )
+        manifest = Manifest(
+            id=secrets.token_hex(8),
+            task=request.task_id,
+            attempt=request.attempt,
+            dir=request.dir,
+            files=tuple(files),
+            downloader=self._folder.staging.name,
+            content=request.content_hash,
+        )
+        return manifest, staged
+
+    def _plan(
+        self, request: PublishRequest, manifest: Manifest, files: list[StagedFile], reserved: set[str]
+    ) -> Manifest:
+        folder = self._folder.of_task(request.task_id)
+        staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
+        if (copied := self._copied.pop(request.task_id, None)) and copied[0].parent == self._folder.staging_for(
+            request.dir
+        ):
+            folder = copied[0]
+            staged = {number: folder / str(number) for number in staged}
+        elif request.seeding:
+            remove(folder / _LINKS)
+            (folder / _LINKS).mkdir()
+            for number, path in staged.items():
+                staged[number] = folder / _LINKS / str(number)
+                os.link(path, staged[number], follow_symlinks=False)
+        return self._publisher.plan(manifest, staged, folder, reserved)
+
+    def _receipt(self, manifest: Manifest) -> Receipt:
+        listed, at = manifest.files[:MAX_FILES], f"{manifest.dir}/" if manifest.dir else ""
+        result = Result(
+            total_bytes=sum(file.size for file in manifest.files),
+            file_count=len(manifest.files),
+            files=tuple(FileEntry(at + file.name, file.size) for file in listed),
+            manifest=manifest.id,
+            attempt=manifest.attempt,
+        )
+        paths = tuple(file.path for file in listed)
+        return Receipt(attempt=manifest.attempt, result=result, folder=self._folder.marker.id, paths=paths)
+
+    def _files_of(self, request: PublishRequest) -> list[StagedFile]:
+        """Return the files in the order of their numbers. After a restart, aria2 no longer knows them."""
+        files = request.files or (mark.files if (mark := self._mark_of(request.task_id)) else ())
+        if not (files := files or finished_files(self._folder.of_task(request.task_id) / DATA)):
+            raise Unavailable("storage.no_file")
+        return sorted(files, key=lambda file: file.name.split("/"))
+
+    def _mark_of(self, task_id: str) -> _Mark | None:
+        try:
+            mark = msgspec.json.decode((self._folder.of_task(task_id) / _COMPLETE).read_bytes(), type=_Mark)
+        except (OSError, ValueError, msgspec.MsgspecError):
+            return None
+        return mark if mark.boot in ("", _boot_id()) else None
+
+    def _mark_complete(self, request: PublishRequest, files: Sequence[StagedFile], boot: str = "") -> None:
+        mark = msgspec.json.encode(_Mark(request.content_hash, tuple(files), boot))
+        path = self._folder.of_task(request.task_id) / _COMPLETE
+        with suppress(OSError):  # go on if the disk is full: the mark only matters if the node stops now
+            path.write_bytes(mark) if boot else write_durably(path, mark)
+
+    def _sync(self, task_id: str, files: Sequence[StagedFile]) -> None:
+        """Sync the files once: doing that again takes seconds if they are many."""
+        folder = self._folder.of_task(task_id)
+        if task_id not in self._is_synced:
+            try:
+                for path in (*(file.path for file in files), *{os.path.dirname(file.path) for file in files} - {""}):
+                    sync_path(folder / DATA / path)
+            except OSError:
+                self._is_synced[task_id] = False
+                remove(folder / _COMPLETE)
+                raise
+            self._is_synced[task_id] = True
+        if not self._is_synced[task_id]:
+            remove(folder / _COMPLETE)
+            raise Unavailable("storage.sync_failed", id=task_id)
+
+
+def _boot_id() -> str:
+    """Return the boot id, or an id of this process if the system has none."""
+    try:
+        return _BOOT_ID.read_text().strip() or _PROCESS_ID
+    except OSError:
+        return _PROCESS_ID

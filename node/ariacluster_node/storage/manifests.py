@@ -1,0 +1,317 @@
+"""Manifests: what the finished files in a download folder contain, and where they are. Blocking.
+
+They are kept in the folder, so that every node that has it knows its files. Each node appends to a journal of its own, one
+manifest per line, because locks don't work on every network share. The latest line about a manifest counts. Each node reads
+all journals into an SQLite index in its data folder, which it can rebuild at any time.
+"""
+
+import errno
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from ariacluster_node.storage.download_folder import DownloadFolder
+from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
+from ariacluster_node.storage.safe_paths import sync_path
+
+log = structlog.get_logger()
+
+_SUFFIX = ".jsonl"
+
+MIN_JOURNAL_BYTES = 1 << 20
+"""A journal is rewritten when its obsolete lines take this much more than twice the space of the others."""
+
+_SCHEMA = """
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL;
+CREATE TABLE IF NOT EXISTS journals (name TEXT PRIMARY KEY, offset INTEGER);
+CREATE TABLE IF NOT EXISTS manifests (
+  id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, is_hashed INTEGER, data BLOB);
+CREATE INDEX IF NOT EXISTS by_task ON manifests (task);
+CREATE INDEX IF NOT EXISTS unhashed ON manifests (writer) WHERE NOT is_hashed;
+CREATE TABLE IF NOT EXISTS files (id TEXT, number INTEGER, path TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
+CREATE INDEX IF NOT EXISTS by_path ON files (path);
+"""
+
+
+class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """A finished file. `name`: its own path below the task's `dir`. `size` in bytes, `modified` in ns since the epoch.
+    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing.
+
+    The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
+    claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
+    changed. `is_doubted`: its fingerprint changed before it was hashed, so the digests may be those of an edited file.
+    """
+
+    name: str
+    size: int
+    modified: int
+    digests: bytes = b""
+    path: str = ""
+    claim: int = 0
+    fingerprint: str = ""
+    mismatch: str = ""
+    is_doubted: bool = False
+
+    @property
+    def is_hashed(self) -> bool:
+        return len(self.digests) // DIGEST_BYTES * BLOCK_BYTES >= self.size
+
+
+class Move(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A rename that publishes one file, or a folder that is put together in `tree`. `staged`: its files by number. All paths
+    are below the download folder."""
+
+    target: str
+    staged: dict[int, str]
+    tree: str = ""
+
+
+class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """The files that one attempt of a task has downloaded, numbered from 1. It has the same `id` in every folder.
+
+    `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
+    receipt. `content`: see `StagingFolder.content_hash`. `stamp` orders its versions. One without files is forgotten.
+    """
+
+    id: str
+    task: str
+    attempt: int = 0
+    dir: str = ""
+    files: tuple[ManifestFile, ...] = ()
+    moves: tuple[Move, ...] = ()
+    downloader: str = ""
+    content: int | None = None
+    stamp: int = 0
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_file = msgspec.msgpack.Decoder(ManifestFile).decode
+_decode_head = msgspec.msgpack.Decoder(Manifest).decode
+_decode_line = msgspec.json.Decoder(Manifest).decode
+
+
+class Manifests:
+    """The manifests of `folder`, with their index in `data_folder`. Raises `OSError`, and `Unavailable` if it is away."""
+
+    def __init__(self, folder: DownloadFolder, data_folder: Path) -> None:
+        self._folder = folder
+        self._node = folder.staging.name
+        self._journals = folder.staging.with_name("manifests")
+        self._data_folder = data_folder
+        self._lock = threading.RLock()
+        self._is_current = False
+        self._connection: sqlite3.Connection | None = None
+        self._marker = ""
+        self._stamp = self._max_bytes = 0
+
+    @contextmanager
+    def current(self) -> Iterator[None]:
+        """Read what other nodes have written, and keep this node's other threads from changing anything in the block."""
+        with self._lock:
+            if self._is_current:
+                yield
+                return
+            self._is_current = True
+            try:
+                with self._connect():
+                    self._read_journals()
+                    yield
+            except sqlite3.Error as error:
+                if type(error) is sqlite3.DatabaseError:  # its subclasses don't mean that the file is damaged
+                    self._delete_index()
+                raise OSError(errno.EIO, str(error), str(self._index)) from error
+            finally:
+                self._is_current = False
+
+    def next_stamp(self) -> int:
+        """Return a number that is larger than all that this node has seen, whatever the clocks of the others say."""
+        with self._lock:
+            self._stamp = max(self._stamp + 1, time.time_ns())
+            return self._stamp
+
+    def get(self, manifest_id: str) -> Manifest | None:
+        with self.current():
+            rows = self._query("SELECT data FROM manifests WHERE id = ? AND task != ''", manifest_id)
+            files = self._query("SELECT data FROM files WHERE id = ? ORDER BY number", manifest_id)
+        return replace(_decode_head(rows[0][0]), files=tuple(_decode_file(one) for (one,) in files)) if rows else None
+
+    def heads_of(self, task_id: str) -> list[Manifest]:
+        """Return the task's manifests without their files. It has several if several attempts have published files here."""
+        return [_decode_head(data) for (data,) in self._query("SELECT data FROM manifests WHERE task = ?", task_id)]
+
+    def tasks(self) -> list[tuple[str, str]]:
+        """Return the task and the id of every manifest."""
+        return self._query("SELECT task, id FROM manifests WHERE task != ''")
+
+    def unhashed(self) -> list[tuple[str, str]]:
+        """The same for those that this node has written last, and that lack digests."""
+        return self._query("SELECT task, id FROM manifests WHERE NOT is_hashed AND writer = ?", self._node)
+
+    def files_of(self, manifest_id: str, number: int | None = None) -> dict[int, ManifestFile]:
+        """Return all files by number, or only one. Those whose path has a later claim have none."""
+        rows = self._query(
+            "SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim) "
+            "FROM files f WHERE id = ? AND number BETWEEN ? AND ? ORDER BY number",
+            manifest_id,
+            *((1, 1 << 62) if number is None else (number, number)),
+        )
+        return {
+            n: replace(_decode_file(data), claim=0) if is_taken else _decode_file(data) for n, data, is_taken in rows
+        }
+
+    def note(self, manifest_id: str, number: int, file: ManifestFile) -> None:
+        """Record new findings about a file in the index only, unless it has been published again since."""
+        query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND claim = ?"
+        self._query(query, _encode(file), manifest_id, number, file.claim)
+
+    def save_digests(self, manifest_id: str) -> None:
+        """Write the manifest with the digests that the index has got since it was saved."""
+        with self.current():
+            if self._query("SELECT 1 FROM manifests WHERE id = ? AND NOT is_hashed", manifest_id):
+                self.save(list(filter(None, [self.get(manifest_id)])))
+
+    def save(self, manifests: Sequence[Manifest]) -> None:
+        """Write the manifests durably, with one fsync."""
+        if not manifests:
+            return
+        with self.current():
+            own = self._query("SELECT max(name) FROM journals WHERE name GLOB ?", f"{self._node}.*")[0][0]
+            stamped = [replace(manifest, stamp=self.next_stamp()) for manifest in manifests]
+            size = self._append(own or self._new_name(), stamped)
+            self._read_journals()
+            if size > self._max_bytes:
+                live = self._query("SELECT total(bytes) FROM manifests WHERE writer = ? AND task != ''", self._node)
+                self._max_bytes = 3 * live[0][0] + MIN_JOURNAL_BYTES
+                if size > self._max_bytes:
+                    with suppress(OSError):  # the disk may be full, and the old journal is as good
+                        self._compact()
+
+    def forget(self, manifest_ids: Iterable[str]) -> None:
+        """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
+        query = (
+            "SELECT o.id, o.number FROM files f JOIN files o ON o.path = f.path AND o.claim BETWEEN 1 AND f.claim - 1 "
+            "WHERE f.id = ?"
+        )
+        with self.current():
+            forgotten = list(filter(None, map(self.get, manifest_ids)))
+            earlier: dict[str, set[int]] = {}
+            for manifest in forgotten:
+                for other, number in () if manifest.moves else self._query(query, manifest.id):
+                    earlier.setdefault(other, set()).add(number)
+            changed = [without_claims(one, earlier[one.id]) for one in filter(None, map(self.get, earlier))]
+            self.save([*changed, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
+
+    def close(self) -> None:
+        with self._lock:
+            if self._connection is not None:
+                self._connection.close()
+                self._connection = None
+
+    @property
+    def _index(self) -> Path:
+        return self._data_folder / f"files-{self._marker}.sqlite"
+
+    def _connect(self) -> sqlite3.Connection:
+        if (marker := self._folder.require_marker()) != self._marker:
+            self.close()
+            self._marker, self._max_bytes = marker, 0
+        if self._connection is None:
+            connection = self._connection = sqlite3.connect(self._index, check_same_thread=False)
+            try:
+                connection.executescript(_SCHEMA)
+            except sqlite3.Error:
+                self.close()
+                raise
+            self._stamp = max(self._stamp, self._query("SELECT max(stamp) FROM manifests")[0][0] or 0)
+        return self._connection
+
+    def _delete_index(self) -> None:
+        log.warning("file index damaged, rebuilding it", path=str(self._index))
+        self.close()
+        for suffix in ("", "-wal", "-shm"):
+            Path(f"{self._index}{suffix}").unlink(missing_ok=True)
+
+    def _query(self, query: str, *values: object) -> list[Any]:
+        with self.current():
+            assert self._connection is not None
+            return self._connection.execute(query, values).fetchall()
+
+    def _read_journals(self) -> None:
+        offsets = dict(self._query("SELECT name, offset FROM journals"))
+        try:
+            names = {name for name in os.listdir(self._journals) if name.endswith(_SUFFIX)}
+        except FileNotFoundError:
+            names = set()
+        for name in offsets.keys() - names:
+            self._query("DELETE FROM journals WHERE name = ?", name)
+        for name in names:
+            # Another node may have just rewritten its journal, or belong to a user whose files this one can't read either.
+            with suppress(FileNotFoundError, PermissionError), open(self._journals / name, "rb") as journal:
+                offset, size = offsets.get(name, 0), os.fstat(journal.fileno()).st_size
+                if size == offset and name in offsets:
+                    continue
+                offset = journal.seek(offset if offset <= size else 0)  # it may have been restored from a backup
+                for line in journal:
+                    if line.endswith(b"\n"):
+                        offset += len(line)
+                        self._apply(line, name.partition(".")[0])
+                self._query("REPLACE INTO journals VALUES (?, ?)", name, offset)
+
+    def _apply(self, line: bytes, writer: str) -> None:
+        try:
+            manifest = _decode_line(line)
+        except (ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash
+            return
+        is_valid = all(0 <= n < 1 << 63 for n in (manifest.stamp, *(file.claim for file in manifest.files)))
+        known = self._query("SELECT stamp FROM manifests WHERE id = ?", manifest.id)
+        if not is_valid or (known and known[0][0] >= manifest.stamp):
+            return
+        self._stamp = max(self._stamp, manifest.stamp)
+        is_hashed = bool(manifest.moves) or all(file.is_hashed for file in manifest.files)
+        values = manifest.task, manifest.stamp, writer, len(line), is_hashed, _encode(replace(manifest, files=()))
+        assert self._connection is not None
+        self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
+        self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
+        rows = ((manifest.id, n, file.path, file.claim, _encode(file)) for n, file in enumerate(manifest.files, 1))
+        self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
+
+    def _new_name(self) -> str:
+        return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"
+
+    def _append(self, name: str, manifests: Iterable[Manifest]) -> int:
+        """Return the size of the journal."""
+        if is_new := not os.path.exists(self._journals / name):
+            self._folder.make_shared(self._journals)
+        with open(self._journals / name, "ab") as journal:
+            journal.write(b"\n")  # ends a line that a crash has cut short
+            journal.writelines(msgspec.json.encode(manifest) + b"\n" for manifest in manifests)
+            journal.flush()
+            os.fsync(journal.fileno())
+            if is_new:
+                sync_path(self._journals)
+            return journal.tell()
+
+    def _compact(self) -> None:
+        own = self._query("SELECT id FROM manifests WHERE writer = ? AND task != ''", self._node)
+        name = self._new_name()
+        self._append(name, filter(None, (self.get(manifest_id) for (manifest_id,) in own)))
+        for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
+            (self._journals / old).unlink(missing_ok=True)
+        self._query("DELETE FROM manifests WHERE task = ''")
+        self._read_journals()
+
+
+def without_claims(manifest: Manifest, numbers: set[int]) -> Manifest:
+    """Return the manifest with these files as missing."""
+    files = (replace(file, claim=0) if number in numbers else file for number, file in enumerate(manifest.files, 1))
+    return replace(manifest, files=tuple(files))

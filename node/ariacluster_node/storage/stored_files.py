@@ -1,0 +1,466 @@
+"""Finished files on this node's disk: check, read, hash and delete them, and add those that arrive from other nodes.
+
+A node touches only files in the manifests of its folder. The replicated state also names files, but any node can write to it,
+so it could name any of the user's files.
+
+`_open` is the one check. It raises `NotFound` for a missing file, `Conflict` for a changed one, and `Unavailable` if its disk
+is away. A matching fingerprint proves that a file is intact; otherwise its digests decide, and renew the fingerprint.
+"""
+
+import asyncio
+import errno
+import hashlib
+import os
+import time
+from collections.abc import Awaitable, Callable, Container, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
+from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Listing
+from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
+from ariacluster_node.storage.publisher import Publisher
+from ariacluster_node.storage.safe_paths import (
+    DATA,
+    fingerprint_of,
+    is_unchanged,
+    missing_folders,
+    open_parent,
+    open_regular,
+    remove,
+    sync_path,
+)
+from ariacluster_node.storage.transfer import block_digests
+
+T = TypeVar("T")
+
+READ_BYTES = 256 * 1024
+"""Bytes that are read at a time for a client."""
+
+BLOCKS_PER_STEP = 4
+"""Blocks that are hashed in one step, which cannot be cancelled."""
+
+CHECKED_AT_ONCE_BYTES = 64 << 20
+"""A larger file with another fingerprint but its old time is sent without waiting, and each block is checked on its way."""
+
+_INCOMING = "copies"
+"""Below a staging folder: one folder for each task whose files arrive from other nodes."""
+
+
+class Findings(NamedTuple):
+    """The files of a manifest by number, what is wrong with some, and those about which only their digests can tell."""
+
+    files: dict[int, ManifestFile]
+    faults: dict[int, AriaClusterError]
+    unsure: list[int]
+
+
+class Proof(NamedTuple):
+    """The digests of files that are intact in another copy, and until when (seconds since the epoch) to rely on that."""
+
+    contents: Container[bytes]
+    valid_until: float
+
+
+class LocalFile:
+    """An open file, which stays readable when it is renamed or removed."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+
+    async def read(self, offset: int, length: int) -> bytes:
+        """Return up to `length` bytes, none only at the end of the file. `Unavailable` if the disk fails."""
+        # In a thread, not with sendfile: on a slow disk that blocks the event loop, which the whole node needs.
+        return await _read(self.pread, offset, length)
+
+    def pread(self, offset: int, length: int) -> bytes:
+        """The same, but blocking."""
+        return os.pread(self.descriptor, length, offset)
+
+    async def is_deleted(self) -> bool:
+        return not (await _read(os.fstat, self.descriptor)).st_nlink
+
+    def close(self) -> None:
+        os.close(self.descriptor)
+
+
+class StoredFile(LocalFile):
+    """An open finished file. Reading raises `changed` in place of bytes that are not those of its download."""
+
+    def __init__(self, descriptor: int, entry: ManifestFile, changed: Callable[[], Conflict]) -> None:
+        super().__init__(descriptor)
+        self.entry = entry
+        self.status = os.fstat(descriptor)
+        self.fingerprint = fingerprint_of(self.status)
+        self.is_sure = self.fingerprint == entry.fingerprint
+        self.has_its_time = is_unchanged(self.status, entry.size, entry.modified)
+        self._changed = changed
+        self._block = (-1, b"")
+
+    def is_untouched(self) -> bool:
+        """Return whether the file still has the fingerprint with which it was opened."""
+        return fingerprint_of(os.fstat(self.descriptor)) == self.fingerprint
+
+    def pread(self, offset: int, length: int) -> bytes:
+        number, at = divmod(offset, BLOCK_BYTES)
+        if number != self._block[0]:
+            data = super().pread(offset, length)
+            if self.is_sure and self.is_untouched():
+                return data
+            if not (digest := self.entry.digests[number * DIGEST_BYTES :][:DIGEST_BYTES]):
+                if is_unchanged(os.fstat(self.descriptor), self.entry.size, self.entry.modified):
+                    return data
+                raise self._changed()
+            block = super().pread(offset - at, min(BLOCK_BYTES, self.entry.size - offset + at))
+            if hashlib.sha256(block).digest() != digest:
+                raise self._changed()
+            self._block = number, block
+        return self._block[1][at : at + length]
+
+
+class StoredFiles:
+    """The finished files in `folder`, by the id of their manifest and their number. `node_name` is for messages."""
+
+    def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher, node_name: str) -> None:
+        self._root = folder.root
+        self._folder = folder
+        self._manifests = manifests
+        self._publisher = publisher
+        self._node_name = node_name
+        self._hashing = asyncio.Lock()
+
+    @property
+    def folder(self) -> str:
+        """The id of the folder, as of the last look at it."""
+        return self._folder.marker.id
+
+    async def is_away(self) -> bool:
+        """Return whether the folder is not mounted, or can't be read."""
+        try:
+            await _read(self._folder.require_marker)
+        except Unavailable:
+            return True
+        return False
+
+    async def from_manifests(self, query: Callable[[Manifests], T]) -> T:
+        """Run the query in a thread."""
+        return await _read(query, self._manifests)
+
+    # -- check and read -------------------------------------------------------------------------------------------
+
+    async def look(self, manifest_id: str) -> Findings:
+        """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
+        return await _read(self._look, manifest_id)
+
+    async def check(self, manifest_id: str, *, reread: bool = False, on_read: Callable[[int], object] = id) -> Findings:
+        """Check the files, and read those that need it; with `reread`, all. `on_read` gets the bytes of each step."""
+        files, faults, unsure = await self.look(manifest_id)
+        for number in files if reread else unsure:
+            faults.pop(number, None)
+            try:
+                await self._compare(manifest_id, number, on_read)
+            except NotReady:
+                raise
+            except AriaClusterError as fault:
+                faults[number] = fault
+        return Findings(files, faults, [])
+
+    async def open(self, manifest_id: str, number: int) -> StoredFile:
+        """Open a file that is intact as far as it is read. The caller closes it."""
+        file = await _read(self.open_now, manifest_id, number)
+        if file.is_sure or (file.has_its_time and file.entry.size > CHECKED_AT_ONCE_BYTES):
+            return file
+        file.close()
+        with suppress(NotReady):
+            await self._compare(manifest_id, number)
+        return await _read(self.open_now, manifest_id, number)
+
+    def open_now(self, manifest_id: str, number: int, *, reread: bool = False) -> StoredFile:
+        """Like `open`, but blocking, and any comparison is left to the reading."""
+        if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
+            raise self.unknown()
+        return self._open(replace(entry, mismatch="") if reread else entry)
+
+    async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:
+        """Return the first bytes of a range, at least one. If the file `is_suspect`, its fingerprint proves nothing."""
+
+        def read() -> bytes:
+            with closing(self.open_now(manifest_id, number)) as file:
+                if offset + length > file.entry.size:
+                    raise InvalidInput("peer.range", most=length, field="length")
+                file.is_sure &= not is_suspect
+                try:
+                    return file.pread(offset, length)
+                except Conflict:
+                    self._manifests.note(manifest_id, number, replace(file.entry, fingerprint=""))
+                    raise
+
+        return await _read(read)
+
+    def unknown(self) -> NotFound:
+        """Return the error for files that the folder has no manifest of."""
+        return NotFound("file_error.unknown", node=self._node_name)
+
+    async def open_partial(self, task_id: str, path: str) -> LocalFile:
+        """Open a file of a running download; `path` is relative to the folder of its job."""
+
+        def open_file() -> int:
+            try:
+                return open_regular(self._folder.of_task(task_id) / DATA, path)
+            except (FileNotFoundError, NotADirectoryError):
+                raise NotReady("file_error.moved") from None
+
+        return LocalFile(await _read(open_file))
+
+    def _look(self, manifest_id: str) -> Findings:
+        findings = Findings(self._manifests.files_of(manifest_id), {}, [])
+        for number, entry in findings.files.items():
+            with suppress(OSError, ValueError):  # the usual case takes one system call
+                if entry.claim and fingerprint_of(os.lstat(self._root / entry.path)) == entry.fingerprint:
+                    continue
+            try:
+                with closing(self._open(entry)) as file:
+                    if not file.is_sure:
+                        findings.unsure.append(number)
+            except AriaClusterError as fault:
+                findings.faults[number] = fault
+        return findings
+
+    def _open(self, entry: ManifestFile) -> StoredFile:
+        def changed() -> Conflict:
+            return Conflict("file_error.changed", name=entry.path, node=self._node_name)
+
+        fault: AriaClusterError = NotFound("file_error.missing", name=entry.path, node=self._node_name)
+        try:
+            with suppress(FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
+                if entry.claim:
+                    file = StoredFile(open_regular(self._root, entry.path), entry, changed)
+                    may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.has_its_time)
+                    if file.is_sure or (may_be_intact and file.fingerprint != entry.mismatch):
+                        return file
+                    file.close()
+                    fault = changed()
+            self._folder.check_disk(entry.path.rpartition("/")[0], may_be_new=False)
+        except OSError as error:
+            raise Unavailable("storage.unreadable", path=self._root / entry.path, error=error.strerror) from None
+        raise fault
+
+    async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
+        """Compare the file with the digests that it has, and note the result. `NotReady` if it changes meanwhile."""
+        with closing(await _read(lambda: self.open_now(manifest_id, number, reread=True))) as file:
+            entry, is_same = file.entry, True
+            for at in range(0, len(entry.digests), BLOCKS_PER_STEP * DIGEST_BYTES):
+                known = entry.digests[at : at + BLOCKS_PER_STEP * DIGEST_BYTES]
+                async with self._hashing:
+                    is_same = await _read(_has_digests, file, at // DIGEST_BYTES, known)
+                if not is_same:
+                    break
+                on_read(min(BLOCKS_PER_STEP * BLOCK_BYTES, entry.size - at // DIGEST_BYTES * BLOCK_BYTES))
+            if not await _read(file.is_untouched):
+                raise NotReady("file_error.changing", name=entry.path)
+        is_doubted = entry.is_doubted or not (file.is_sure or entry.is_hashed)
+        intact = replace(entry, fingerprint=file.fingerprint, is_doubted=is_doubted)
+        found = intact if is_same else replace(entry, fingerprint="", mismatch=file.fingerprint)
+        await _read(self._manifests.note, manifest_id, number, found)
+        if not is_same:
+            raise Conflict("file_error.changed", name=entry.path, node=self._node_name)
+
+    # -- hash -----------------------------------------------------------------------------------------------------
+
+    async def digests(self, manifest_id: str, number: int, block: int) -> bytes:
+        """Return the digests of a file, after hashing it at least up to this block. Raises like `open`."""
+        while True:
+            async with self._hashing:
+                entry = await _read(self._hash_more, manifest_id, number, block)
+            if entry is None:
+                await self._compare(manifest_id, number)
+            elif entry.is_hashed or len(entry.digests) > block * DIGEST_BYTES:
+                return entry.digests
+
+    async def hash(self, manifest_id: str, pause: Callable[[float], Awaitable[None]] | None = None) -> None:
+        """Hash the files that are intact and lack digests, and save these. `pause` gets the seconds of each step."""
+        for number, entry in (await _read(self._manifests.files_of, manifest_id)).items():
+            with suppress(NotFound, Conflict):
+                while not entry.is_hashed:
+                    began = time.monotonic()
+                    digests = await self.digests(manifest_id, number, len(entry.digests) // DIGEST_BYTES)
+                    entry = replace(entry, digests=digests)
+                    if pause:
+                        await pause(time.monotonic() - began)
+        await _read(self._manifests.save_digests, manifest_id)
+
+    def _hash_more(self, manifest_id: str, number: int, block: int) -> ManifestFile | None:
+        """Return the file with more digests if it needs them. None if those that it has must be compared first."""
+        with closing(self.open_now(manifest_id, number)) as file:
+            entry, known = file.entry, len(file.entry.digests) // DIGEST_BYTES
+            if entry.is_hashed or known > block:
+                return entry
+            more = block_digests(file.descriptor, entry.size, known, BLOCKS_PER_STEP) if file.is_sure else b""
+            if not (more and file.is_untouched()):
+                return None
+        entry = replace(entry, digests=entry.digests + more)
+        self._manifests.note(manifest_id, number, entry)
+        return entry
+
+    @contextmanager
+    def unlinking(self, manifest_id: str) -> Iterator[None]:
+        """Keep the fingerprints valid while other hard links to the files are removed, which changes their ctime. Blocking."""
+        files, faults, unsure = self._look(manifest_id)
+        yield
+        with self._manifests.current():
+            for number in files.keys() - faults.keys() - set(unsure):
+                with suppress(AriaClusterError), closing(self.open_now(manifest_id, number)) as file:
+                    if file.has_its_time:
+                        self._manifests.note(manifest_id, number, replace(file.entry, fingerprint=file.fingerprint))
+
+    # -- delete ---------------------------------------------------------------------------------------------------
+
+    async def delete(self, manifest_id: str, proof: Proof | None = None) -> list[str]:
+        """Delete the files that a `check` has found intact and that have their time, and the folders of their own that are
+        empty then. Without `proof`, a user has asked for it. Return the paths of the files that stay. Raises `Unavailable`."""
+        return await in_thread("storage.cannot_delete", self._delete, manifest_id, proof)
+
+    def _delete(self, manifest_id: str, proof: Proof | None) -> list[str]:
+        if (manifest := self._manifests.get(manifest_id)) is None:
+            return []
+        kept, folders = [], set()
+        for number, entry in enumerate(manifest.files, 1):
+            if proof and time.time() > proof.valid_until:
+                raise NotReady("file_error.old_proof")
+            # Under the lock, this node publishes nothing at the path between the check and the deletion.
+            with self._manifests.current():
+                try:
+                    with closing(self.open_now(manifest_id, number)) as file:
+                        if not self._unlink(file, proof):
+                            kept.append(entry.path)
+                except Conflict:
+                    kept.append(entry.path)
+                except NotFound:
+                    if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
+                        continue
+            folders.add(PurePosixPath(entry.path).parent)
+        depth = len(PurePosixPath(manifest.dir).parts)
+        for folder in sorted(folders, key=lambda path: len(path.parts), reverse=True):
+            while len(folder.parts) > depth and _remove_empty(self._root, folder):
+                folder = folder.parent
+            with suppress(FileNotFoundError, NotADirectoryError):
+                sync_path(self._root / folder)
+        return kept
+
+    def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
+        entry = file.entry
+        if not file.has_its_time:
+            return False
+        if not file.is_sure:
+            raise NotReady("file_error.changing", name=entry.path)
+        if not (entry.is_hashed and entry.digests in proof.contents) if proof else entry.is_doubted:
+            return False
+        folder, name = open_parent(self._root, entry.path)
+        try:
+            if fingerprint_of(os.stat(name, dir_fd=folder, follow_symlinks=False)) != file.fingerprint:
+                raise NotReady("file_error.changing", name=entry.path)
+            os.unlink(name, dir_fd=folder)
+        except FileNotFoundError:
+            pass  # another node of this folder was faster
+        except OSError as error:
+            error.filename = os.fspath(self._root / entry.path)
+            raise
+        finally:
+            os.close(folder)
+        return True
+
+    # -- files from other nodes -----------------------------------------------------------------------------------
+
+    async def is_staged(self, task_id: str) -> bool:
+        """Return whether the task has a staging folder on this node: its download is not reported yet, or it seeds."""
+        return await _read(os.path.lexists, self._folder.of_task(task_id))
+
+    async def finish_publishing(self, manifest_id: str) -> Manifest | None:
+        """Return the manifest, after running the renames that a crash or an error has left. Raises `Unavailable`."""
+        manifest = await _read(self._manifests.get, manifest_id)
+        return await _read(self._publisher.finish, manifest) if manifest and manifest.moves else manifest
+
+    async def incoming_folder(self, task_id: str, dir: str) -> Path:
+        """Create the folder for the task's files on the disk of `dir`. Raises `Unavailable` if they could not be published."""
+
+        def create() -> Path:
+            missing_folders(self._root, dir)
+            folder = self._folder.staging_for(dir) / _INCOMING / self._folder.of_task(task_id).name
+            for path in (folder.parent, folder):
+                path.mkdir(exist_ok=True)
+            return folder
+
+        return await in_thread("storage.cannot_prepare", create)
+
+    async def add(
+        self, manifest: Manifest, listing: Listing, numbers: Container[int] | None, incoming: Path
+    ) -> Manifest:
+        """Publish the files of `listing` that have arrived in `incoming`: all for a new manifest, or these for a known one."""
+
+        def publish() -> Manifest:
+            known = self._manifests.get(manifest.id) or manifest
+            files = list(known.files) or [
+                ManifestFile(name=one.path, size=one.size, modified=0) for one in listing.files
+            ]
+            staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
+            for number in staged:
+                files[number - 1] = replace(files[number - 1], digests=listing.files[number - 1].digests, mismatch="")
+            arrived = replace(known, files=tuple(files), downloader="")
+            return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
+
+        return await in_thread("storage.cannot_publish", publish)
+
+    async def incoming_tasks(self) -> list[str]:
+        """Return the tasks of which files have begun to arrive."""
+        found = await _read(
+            lambda: [path.name for one in self._folder.stagings() for path in one.glob(f"{_INCOMING}/*")]
+        )
+        return list(filter(TASK_ID.fullmatch, found))
+
+    async def discard_incoming(self, task_id: str) -> None:
+        """Delete what has arrived of the task's files and is not published."""
+
+        def discard() -> None:
+            name = self._folder.of_task(task_id).name
+            if folders := list(filter(os.path.lexists, (one / _INCOMING / name for one in self._folder.stagings()))):
+                unfinished = [one.id for one in self._manifests.heads_of(task_id) if one.moves and not one.downloader]
+                for manifest in filter(None, map(self._manifests.get, unfinished)):
+                    self._publisher.abandon(manifest)
+                for folder in folders:
+                    remove(folder)
+
+        await in_thread("storage.cannot_delete", discard)
+
+
+def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:
+    try:
+        return block_digests(file.descriptor, file.entry.size, first, len(digests) // DIGEST_BYTES) == digests
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return False  # a bad sector, or a file system that has found a wrong checksum itself
+
+
+def _remove_empty(root: Path, path: PurePosixPath) -> bool:
+    """Remove a folder, if it is empty. Return whether it is gone."""
+    try:
+        above, name = open_parent(root, str(path))
+    except (FileNotFoundError, NotADirectoryError, NotFound):
+        return False
+    try:
+        os.rmdir(name, dir_fd=above)
+    except FileNotFoundError:
+        return True
+    except OSError:
+        return False
+    finally:
+        os.close(above)
+    return True
+
+
+async def _read(work: Callable[..., T], *arguments: object) -> T:
+    return await in_thread("storage.cannot_read", work, *arguments)

@@ -1,0 +1,345 @@
+"""The one way in which files get from one place to another: copies, repairs, reuse, hand-offs and second disks.
+
+The receiver fills numbered files in order, so it resumes at their lengths, from any source. It can follow a download that is
+still running, and pass on what it has. No byte counts before its block has been compared with the source's digest.
+"""
+
+import asyncio
+import hashlib
+import os
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from itertools import islice
+from pathlib import Path
+
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, Unavailable
+from ariacluster.units import format_size
+from ariacluster_node.storage.download_folder import in_thread
+from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Incoming, ListedFile, Listing, Source
+from ariacluster_node.storage.safe_paths import open_regular, remove, sync_path
+from ariacluster_node.system.concurrency import Throttle
+
+log = structlog.get_logger()
+
+PIECE_BYTES = 1 << 20
+PIECES_IN_FLIGHT = 2
+"""The largest request, and how many are under way while one is written. An interruption loses no more than these."""
+
+MAX_MISMATCHES = 3
+"""Blocks that are fetched again before the transfer fails."""
+
+MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
+"""Limits of a listing, and of each of its files."""
+
+FOLLOW_S = 0.2
+"""Seconds until a running download is asked again how far it is."""
+
+SPEED_WINDOW_S = 3.0
+
+
+class Mismatch(Conflict):
+    """A block differs from its digest."""
+
+
+def whole_file(path: str, size: int, modified: int = 0, digests: bytes = b"") -> ListedFile:
+    return ListedFile(path, size, ((0, size),) if size else (), modified, digests)
+
+
+def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
+    """Return the digests of up to `count` blocks of a file with `size` bytes. Bytes beyond its end count as zeros. Blocking."""
+    digests = bytearray()
+    for start in range(first * BLOCK_BYTES, min(size, (first + count) * BLOCK_BYTES), BLOCK_BYTES):
+        hashed, stop = hashlib.sha256(), min(size, start + BLOCK_BYTES)
+        while start < stop:
+            length = min(PIECE_BYTES, stop - start)
+            hashed.update(data := os.pread(descriptor, length, start) or bytes(length))
+            start += len(data)
+        digests += hashed.digest()
+    return bytes(digests)
+
+
+class _Arriving:
+    """One file of a transfer. `length`: bytes up to which it is written. `digests`: of its blocks so far, of which the first
+    `compared` agree with the source."""
+
+    def __init__(self, file: ListedFile, length: int) -> None:
+        self.file = file
+        self.length = length
+        self.digests: list[tuple[int, bytes]] = []
+        self.compared = 0
+        self.theirs = (0, b"")
+        """The number of a block, and the source's digests from there."""
+
+    def missing(self) -> Iterator[tuple[int, int]]:
+        """Yield offset and length of the pieces that the source has and this file lacks."""
+        for start, length in self.file.segments:
+            for offset in range(max(start, self.length), start + length, PIECE_BYTES):
+                yield offset, min(PIECE_BYTES, start + length - offset)
+
+    @property
+    def missing_bytes(self) -> int:
+        return sum(max(0, start + length - max(start, self.length)) for start, length in self.file.segments)
+
+    def next_block(self) -> int | None:
+        """Return the first block with data that has no digest yet."""
+        begin = (self.digests[-1][0] + 1) * BLOCK_BYTES if self.digests else 0
+        first = next((max(start, begin) for start, length in self.file.segments if start + length > begin), None)
+        return None if first is None else first // BLOCK_BYTES
+
+
+class Transfer:
+    """Fetches the files of `source` into `incoming`. It holds one of the `slots` only while there are bytes to fetch.
+
+    `total` and `completed` are its progress in bytes.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        incoming: Incoming,
+        *,
+        throttles: Sequence[Throttle] = (),
+        slots: AbstractAsyncContextManager[object] | None = None,
+    ) -> None:
+        self.total = self.completed = 0
+        self.is_active = False
+        self._source = source
+        self._incoming = incoming
+        self._throttles = throttles
+        self._slots = slots or nullcontext()
+        self._files: dict[int, _Arriving] = {}
+        self._written = asyncio.Condition()
+        self._received: deque[tuple[float, int]] = deque()
+
+    @property
+    def speed(self) -> int:
+        """Bytes per second."""
+        while self._received and self._received[0][0] < asyncio.get_running_loop().time() - SPEED_WINDOW_S:
+            self._received.popleft()
+        return int(sum(length for _, length in self._received) / SPEED_WINDOW_S)
+
+    async def run(self, numbers: Collection[int] | None = None) -> Listing:
+        """Fetch, compare and sync all files, or these. Return the listing with their digests.
+
+        Raises the errors of the source, `Unavailable` if this disk fails, and `Mismatch` if blocks keep arriving damaged.
+        """
+        mismatches = 0
+        while True:
+            listing = await self._source.listing()
+            if listing.files or listing.is_complete:  # a download has none while it is being published
+                await self._prepare(listing, numbers)
+            try:
+                if listing.is_complete or (listing.files and any(one.missing_bytes for one in self._files.values())):
+                    async with self._slots:
+                        self.is_active = True
+                        await self._fetch(listing.is_complete)
+                else:
+                    await asyncio.sleep(FOLLOW_S)
+            except Mismatch:
+                if (mismatches := mismatches + 1) > MAX_MISMATCHES:
+                    raise
+                self._source.distrust()
+                continue
+            if listing.is_complete:
+                await self._incoming.finish({number: one.file for number, one in self._files.items()})
+                digests = {number: b"".join(digest for _, digest in one.digests) for number, one in self._files.items()}
+                files = (replace(file, digests=digests.get(n, file.digests)) for n, file in enumerate(listing.files, 1))
+                return replace(listing, files=tuple(files))
+
+    async def pass_on(self, number: int, offset: int, length: int) -> bytes:
+        """Return bytes for another receiver once they have arrived here. It compares them with the digests itself."""
+        async with self._written:
+            await self._written.wait_for(
+                lambda: number in self._files and self._files[number].length >= offset + length
+            )
+        return await self._incoming.read(number, offset, length)
+
+    async def _prepare(self, listing: Listing, numbers: Collection[int] | None) -> None:
+        wanted = {n: file for n, file in enumerate(listing.files, 1) if numbers is None or n in numbers}
+        known = {n: one for n, one in self._files.items() if n in wanted and one.file.size == wanted[n].size}
+        if new := {number: file for number, file in wanted.items() if number not in known}:
+            known |= {n: _Arriving(new[n], length) for n, length in (await self._incoming.prepare(new)).items()}
+        for number, file in wanted.items():
+            known[number].file, known[number].theirs = file, (0, file.digests)
+        self._files = known
+        self.total = sum(file.length if listing.is_complete else file.size for file in wanted.values())
+        missing = (one.missing_bytes if listing.is_complete else one.file.size - one.length for one in known.values())
+        self.completed = self.total - sum(missing)
+        async with self._written:
+            self._written.notify_all()
+
+    async def _fetch(self, is_complete: bool) -> None:
+        pieces = ((number, *piece) for number, file in self._files.items() for piece in file.missing())
+        flight: deque[tuple[int, int, asyncio.Task[bytes]]] = deque()
+        try:
+            while True:
+                for number, offset, length in islice(pieces, PIECES_IN_FLIGHT - len(flight)):
+                    flight.append((number, offset, asyncio.create_task(self._read(number, offset, length))))
+                if not flight:
+                    break
+                number, offset, reading = flight[0]
+                await self._incoming.write(number, offset, data := await reading)
+                flight.popleft()
+                self._files[number].length = offset + len(data)
+                async with self._written:
+                    self._written.notify_all()
+                await self._hash(number, is_complete)
+        finally:
+            for *_, reading in flight:
+                reading.cancel()
+            await asyncio.gather(*(reading for *_, reading in flight), return_exceptions=True)
+        for number in self._files:
+            await self._hash(number, is_complete)
+
+    async def _read(self, number: int, offset: int, length: int) -> bytes:
+        parts = []
+        while length:
+            allowed = length
+            for throttle in self._throttles:
+                allowed = await throttle.take(allowed)
+            parts.append(data := await self._source.read(number, offset, allowed))
+            offset, length = offset + len(data), length - len(data)
+            self.completed += len(data)
+            self._received.append((asyncio.get_running_loop().time(), len(data)))
+        return b"".join(parts)
+
+    async def _hash(self, number: int, is_complete: bool) -> None:
+        """Hash the blocks that are whole, while they are still in the page cache. Compare them if the source is complete."""
+        file = self._files[number]
+        end = file.file.size if is_complete and not file.missing_bytes else file.length
+        while (block := file.next_block()) is not None and min(file.file.size, (block + 1) * BLOCK_BYTES) <= end:
+            file.digests.append((block, await self._incoming.digest(number, file.file.size, block)))
+        while is_complete and file.compared < len(file.digests):
+            block, ours = file.digests[file.compared]
+            if not 0 <= (at := (block - file.theirs[0]) * DIGEST_BYTES) < len(file.theirs[1]):
+                file.theirs, at = (block, await self._source.digests(number, block)), 0
+            if file.theirs[1][at : at + DIGEST_BYTES] != ours:
+                log.warning("block differs", file=file.file.path, offset=block * BLOCK_BYTES)
+                file.length = min(file.length, block * BLOCK_BYTES)
+                del file.digests[file.compared :]
+                await self._incoming.truncate(number, file.length)
+                raise Mismatch("file_error.damaged", name=file.file.path)
+            file.compared += 1
+
+
+def check_lengths(listing: Listing) -> None:
+    """Raise `InvalidInput` if the sizes and segments in another node's listing are too large or don't fit each other."""
+    if len(listing.files) > MAX_FILES:
+        raise InvalidInput("partial.file_count", count=str(len(listing.files)))
+    for file in listing.files:
+        if not 0 <= file.size <= MAX_FILE_BYTES or len(file.segments) > MAX_SEGMENTS or abs(file.modified) >= 1 << 63:
+            raise InvalidInput(
+                "partial.too_large", path=repr(file.path), size=str(file.size), count=str(len(file.segments))
+            )
+        end = 0
+        for start, length in file.segments:
+            if start < end or length <= 0 or (end := start + length) > file.size:
+                raise InvalidInput("partial.segments", path=repr(file.path))
+
+
+class IncomingFiles:
+    """Implement `Incoming` in `folder`, which exists. `min_free`: bytes that must stay free on its disk."""
+
+    def __init__(self, folder: Path, min_free: int = 0) -> None:
+        self._folder = folder
+        self._min_free = min_free
+
+    async def prepare(self, files: Mapping[int, ListedFile]) -> dict[int, int]:
+        def work() -> dict[int, int]:
+            lengths = {}
+            for number, file in files.items():
+                with open(self._folder / str(number), "ab", opener=_no_links) as opened:
+                    lengths[number] = opened.truncate(min(file.size, opened.tell()))
+            needed = sum(max(0, file.length - lengths[number]) for number, file in files.items())
+            disk = os.statvfs(self._folder)
+            if needed and needed + self._min_free > disk.f_bavail * disk.f_frsize:
+                raise Unavailable("storage.no_room", size=format_size(needed + self._min_free))
+            return lengths
+
+        return await in_thread("storage.cannot_write", work)
+
+    async def write(self, number: int, offset: int, data: bytes) -> None:
+        def work() -> None:
+            with open(self._folder / str(number), "r+b", opener=_no_links) as file:
+                file.seek(offset)
+                file.write(data)
+
+        await in_thread("storage.cannot_write", work)
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        return await in_thread("storage.cannot_read", _read_file, self._folder, str(number), offset, length)
+
+    async def digest(self, number: int, size: int, block: int) -> bytes:
+        return await in_thread("storage.cannot_read", _hash_block, self._folder, str(number), size, block)
+
+    async def truncate(self, number: int, length: int) -> None:
+        await in_thread("storage.cannot_write", os.truncate, self._folder / str(number), length)
+
+    async def finish(self, files: Mapping[int, ListedFile]) -> None:
+        def work() -> None:
+            for number, file in files.items():
+                path = self._folder / str(number)
+                try:
+                    os.truncate(path, file.size)
+                    if file.modified:
+                        _set_time(path, file.modified)
+                    sync_path(path)
+                except OSError:
+                    remove(path)  # Linux reports a lost write only once
+                    raise
+            sync_path(self._folder)
+
+        await in_thread("storage.cannot_write", work)
+
+
+class FolderSource:
+    """Implement `Source` for the files of `listing` in `folder`, to which nothing writes."""
+
+    def __init__(self, folder: Path, listing: Listing) -> None:
+        self._folder = folder
+        self._listing = listing
+
+    async def listing(self) -> Listing:
+        return self._listing
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        return await in_thread("storage.cannot_read", _read_file, self._folder, self._file(number).path, offset, length)
+
+    async def digests(self, number: int, first: int) -> bytes:
+        file = self._file(number)
+        return await in_thread("storage.cannot_read", _hash_block, self._folder, file.path, file.size, first)
+
+    def distrust(self) -> None:
+        """There is no other source."""
+
+    def _file(self, number: int) -> ListedFile:
+        if not 0 < number <= len(self._listing.files):
+            raise NotFound("peer.no_file")
+        return self._listing.files[number - 1]
+
+
+def _read_file(folder: Path, path: str, offset: int, length: int) -> bytes:
+    with open(open_regular(folder, path), "rb", buffering=0) as file:
+        if not (data := os.pread(file.fileno(), length, offset)):
+            raise Unavailable("file_error.shorter", name=path)
+    return data
+
+
+def _hash_block(folder: Path, path: str, size: int, block: int) -> bytes:
+    with open(open_regular(folder, path), "rb", buffering=0) as file:
+        return block_digests(file.fileno(), size, block, 1)
+
+
+def _set_time(path: Path, modified: int) -> None:
+    try:
+        os.utime(path, ns=(modified, modified))
+    except PermissionError:  # a network share whose files all belong to another user
+        log.debug("time not set", path=str(path))
+
+
+def _no_links(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NOFOLLOW, 0o666)
