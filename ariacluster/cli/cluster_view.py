@@ -205,7 +205,7 @@ def status_line(status: StatusResource) -> Text:
 
 def task_count_lines(status: StatusResource, width: int) -> list[Text]:
     """Return the number of tasks per state, running ones first."""
-    order = ["downloading", "queued", "pending", "paused", "completed", "failed", "canceled"]
+    order = ["downloading", "delivering", "queued", "pending", "paused", "completed", "failed", "canceled"]
     order += [state.value for state in TaskState if state.value not in order]
     order += [state for state in status.tasks_by_status if state not in order]
     pieces = [Text(units.plural(status.total_tasks, "task"), style="bold")]

@@ -13,6 +13,8 @@ EVENT_ICONS = {
     "task_failed": ("✗", "red"),
     "task_attempt_failed": ("↻", "yellow"),
     "task_error": ("!", "red"),
+    "files_kept": ("!", "yellow"),
+    "task_copied": ("→", "cyan"),
     "task_lost": ("↻", "yellow"),
     "task_canceled": ("⊘", "bright_black"),
     "task_started": ("↓", "bold blue"),

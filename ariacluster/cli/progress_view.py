@@ -26,8 +26,8 @@ from ariacluster.cli.tables_and_bars import (
     indent_wrapped,
     task_state,
 )
-from ariacluster.cli.task_view import locations, next_steps, reason_text
-from ariacluster.cli.task_watch import FINAL_STATES, View, Watch, follow
+from ariacluster.cli.task_view import locations, next_steps, obstacles, reason_text
+from ariacluster.cli.task_watch import View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
 from ariacluster.protocol.resources import TaskResource
 
@@ -44,7 +44,7 @@ MAX_IDS = 3
 TEMPORARY_NODE = "ARIACLUSTER_TEMPORARY_NODE"
 """Environment variable that `scripts/run` sets if the node stops together with this command."""
 
-ORDER = {"downloading": 0, "queued": 1, "paused": 2, "pending": 3}
+ORDER = {"downloading": 0, "delivering": 1, "completed": 1, "queued": 2, "paused": 3, "pending": 4}
 
 
 def view_for(output: Output) -> View:
@@ -87,10 +87,11 @@ class LinesView(RecordsView):
     def changed(self, task: TaskResource) -> None:
         cell = task_state(task.status)
         line = Text.assemble((task.id, "dim"), "  ", (f"{cell.text:<13}", cell.style), "  ", plain(task.name))
-        if more := " ".join(locations(task)) or short_status(task):
+        places = locations(task) if task.status == "completed" and is_finished(task) else []
+        if more := " ".join(places) or short_status(task):
             line.append(f"  {plain(more)}", style="dim")
         self._output.sentence(line)
-        for step in next_steps(task):
+        for step in (*(one for one in obstacles(task) if one != more), *next_steps(task)):
             self._output.note(plain(step))
 
     def gone(self, task: TaskResource) -> None:
@@ -131,11 +132,15 @@ class LiveView:
             self._output.sentence(_summary(self._watch, time.monotonic() - self._began))
 
     def changed(self, task: TaskResource) -> None:
-        if task.status in FINAL_STATES:
+        if is_finished(task):
             self._task_speeds.pop(task.id, None)
             self._output.lines(finished_lines(task, self._output.width))
-            for line in (*locations(task), *next_steps(task)):
+            for line in (*locations(task), *obstacles(task), *next_steps(task)):
                 self._output.sentence(Text(f"  {plain(line)}"))
+        else:
+            # The task's row has no room for the whole reason.
+            for line in obstacles(task):
+                self._output.sentence(Text(plain(f"! {task.name}  {line}"), style="yellow"))
 
     def gone(self, task: TaskResource) -> None:
         icon = TASK_ICONS["canceled"]
@@ -202,7 +207,7 @@ def progress_rows(tasks: Sequence[TaskResource], task_speeds: dict[str, float], 
     bar_width = max(0, min(MAX_BAR, left - name_width))
     lines = []
     for task in tasks:
-        icon = TASK_ICONS.get(task.status, UNKNOWN_ICON)
+        icon = TASK_ICONS.get("delivering" if task.delivering else task.status, UNKNOWN_ICON)
         name = elide(task.name, name_width)
         line = Text(f"{icon.symbol} ", style=icon.style, no_wrap=True, end="")
         line.append(name + " " * (name_width - cell_len(name)) + gap, style="default")
@@ -296,7 +301,7 @@ def _summary(watch: Watch, seconds: float) -> Text:
 
 def short_status(task: TaskResource) -> str:
     """Return where a task runs or why it doesn't, in a few words."""
-    if task.status == "completed" and not task.delivering:
+    if task.status == "completed" and not reason_text(task):
         return f"{units.format_size(task.total_bytes)}" + (f" on {task.worker_name}" if task.worker_name else "")
     where = f"on {task.worker_name}" if task.worker_name and task.status in ("queued", "downloading") else ""
     reason = reason_text(task)

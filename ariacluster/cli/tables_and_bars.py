@@ -136,6 +136,7 @@ TASK_ICONS = {
     "pending": Icon("○", "bright_black"),
     "queued": Icon("◎", "cyan"),
     "downloading": Icon("↓", "bold blue"),
+    "delivering": Icon("→", "bold cyan"),
     "paused": Icon("‖", "yellow"),
     "completed": Icon("✓", "green"),
     "failed": Icon("✗", "red"),

@@ -15,6 +15,7 @@ from ariacluster.cli.progress_view import print_result
 from ariacluster.cli.safe_text import elide
 from ariacluster.cli.task_options import describe_filter
 from ariacluster.cli.task_view import task_table
+from ariacluster.cli.task_watch import milestone
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES
@@ -112,11 +113,11 @@ def draw(listing: TaskListState, width: int, height: int, now: datetime) -> list
 
 
 async def _print_records(output: Output, listing: TaskListState) -> None:
-    """Print a line or JSON object for each task, and again when its state, node or attempt changes."""
-    known: dict[str, tuple[str, str | None, int]] = {}
+    """Print a line or JSON object for each task, and again when its `milestone` changes."""
+    known: dict[str, tuple[object, ...]] = {}
     while True:
         for task in listing.tasks:
-            current = (task.status, task.worker_id, task.attempt)
+            current = milestone(task)
             if known.get(task.id) != current:
                 known[task.id] = current
                 if output.for_people:

@@ -10,6 +10,7 @@ from ariacluster import units
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
 from ariacluster.domain.task import DEFAULT_PRIORITY
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import LiveResource, TaskResource
 
 SHADES = "·░▒▓█"
@@ -170,7 +171,15 @@ def reason_text(task: TaskResource) -> str:
     if task.status == "failed":
         error = task.error_message or task.reason
         return f"needs a new link: {error}" if task.needs_link and not task.login_host else error
-    return "" if task.is_settled else task.reason
+    return "" if task.is_settled and not task.transfers else task.reason
+
+
+def obstacles(task: TaskResource) -> list[str]:
+    """Return a sentence for each node that can't get the task's files now."""
+    blocked = (one for one in task.transfers if one.reason)
+    return [
+        to_text(message("copy.waiting", node=one.node.name, reason=one.reason_code or one.reason)) for one in blocked
+    ]
 
 
 def next_steps(task: TaskResource) -> list[str]:
@@ -183,8 +192,11 @@ def next_steps(task: TaskResource) -> list[str]:
 
 
 def locations(task: TaskResource) -> list[str]:
-    """Return where the files of a completed task are, as `scp` reads it: `nas:/srv/downloads/disk.iso`."""
-    return [f"{one.node.name}:{one.path}" + ("" if one.online else " (offline)") for one in task.locations]
+    """Return where the files of a task are and stay, as `scp` reads it: `nas:/srv/downloads/disk.iso`."""
+    # Surplus copies come last, and stay only as far as `copies` needs them.
+    needed = len(task.locations) if task.copies == "all" else int(task.copies or 1)
+    kept = (one for place, one in enumerate(task.locations) if not one.surplus or place < needed)
+    return [f"{one.node.name}:{one.path}" + ("" if one.online else " (offline)") for one in kept]
 
 
 def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveResource | None = None) -> list[Text]:

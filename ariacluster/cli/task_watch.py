@@ -32,6 +32,17 @@ FINAL_STATES = frozenset(state.value for state in FINAL)
 ACTIVE_STATES = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
 
 
+def is_finished(task: TaskResource) -> bool:
+    """Return whether the task has ended, and no reachable node still has to get its files."""
+    return task.status in FINAL_STATES and not (task.status == TaskState.COMPLETED and task.delivering)
+
+
+def milestone(task: TaskResource) -> tuple[object, ...]:
+    """Return the parts of a task whose changes are worth a line: state, node, attempt, and what its files wait for."""
+    obstacles = [(one.node, one.reason) for one in task.transfers if one.reason]
+    return task.status, task.worker_id, task.attempt, is_finished(task), bool(task.transfers and task.result), obstacles
+
+
 class View(Protocol):
     """Shows the progress of the tasks being followed."""
 
@@ -42,7 +53,7 @@ class View(Protocol):
     ) -> None: ...
 
     def changed(self, task: TaskResource) -> None:
-        """Called when the state, node or attempt of a task changes, and when it is first seen."""
+        """Called when `milestone` of a task changes, and when it is first seen."""
 
     def gone(self, task: TaskResource) -> None:
         """Called when a task was removed from the list."""
@@ -71,7 +82,7 @@ class Watch:
 
     @property
     def unfinished(self) -> list[TaskResource]:
-        return [task for task in self.tasks.values() if not self._is_done(task)]
+        return [task for task in self.tasks.values() if task.id not in self.gone and not self.is_done(task)]
 
     @property
     def failed(self) -> bool:
@@ -99,10 +110,6 @@ class Watch:
             self.use_next_node()
         removed = []
         for task_id in wanted - found.keys():
-            if original := await self._original_of(self.tasks[task_id]):
-                del self.tasks[task_id]
-                seen.append(original)
-                continue
             self._misses[task_id] = self._misses.get(task_id, 0) + 1
             if self._misses[task_id] >= MAX_MISSES:
                 removed.append(self.tasks[task_id])
@@ -113,26 +120,18 @@ class Watch:
             self.gone.discard(task.id)
         return self._changes(seen), removed
 
-    async def _original_of(self, task: TaskResource) -> TaskResource | None:
-        """Return the task that a copy has become a part of, if the files have arrived."""
-        found = await self._client.tasks_by_id([task.id])
-        return next((one for one in found.values() if task.node in [place.node.id for place in one.locations]), None)
-
     def use_next_node(self) -> None:
         if self._urls:
             self._urls.rotate(-1)
             self._client.switch_to(self._urls[0])
 
-    def _is_done(self, task: TaskResource) -> bool:
-        if (task.status in FINAL_STATES and not task.delivering) or task.id in self.gone:
-            return True
-        return self._everything and task.status == TaskState.PAUSED
+    def is_done(self, task: TaskResource) -> bool:
+        return is_finished(task) or (self._everything and task.status == TaskState.PAUSED)
 
     def _changes(self, seen: list[TaskResource]) -> list[TaskResource]:
         changed = []
         for task in seen:
-            current = (task.status, task.worker_id, task.attempt)
-            if self._reported.get(task.id) != current and not task.delivering:
+            if self._reported.get(task.id) != (current := milestone(task)):
                 self._reported[task.id] = current
                 changed.append(task)
         return changed

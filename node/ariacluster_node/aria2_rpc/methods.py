@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task import FINAL, TRANSITIONS, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
@@ -283,7 +283,7 @@ class Aria2Methods:
 
     async def _pause(self, gid: str) -> str:
         task = self._find(gid)
-        if task.state in FINAL or task.state is TaskState.PAUSED:
+        if task.state not in TRANSITIONS["pause"].sources:
             raise RpcError(f"GID#{task.id} cannot be paused now")
         await self._replica.change(Pause(task.id))
         return task.id

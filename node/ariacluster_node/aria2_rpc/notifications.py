@@ -12,7 +12,7 @@ from aiohttp import web
 from ariacluster.domain.task import FINAL, Task, TaskState
 from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.aria2_rpc.json_rpc import notification
-from ariacluster_node.aria2_rpc.task_lists import is_active
+from ariacluster_node.aria2_rpc.task_lists import RUNNING, is_active
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -127,9 +127,9 @@ def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
     """Yield the events between two versions of the state: a node that was offline gets the whole state at once. Uses only the
     indexes of `old`, because its tasks are being deleted."""
-    active_before = set(old.by_state[TaskState.DOWNLOADING].values())
+    active_before = {task_id for state in RUNNING for task_id in old.by_state[state].values()}
     ended = {task_id for state in FINAL for task_id in old.by_state[state].values()}
-    running = new.by_state[TaskState.DOWNLOADING].values()
+    running = (task_id for state in RUNNING for task_id in new.by_state[state].values())
     newly_ended = (task_id for state in FINAL for task_id in new.by_state[state].values() if task_id not in ended)
     for task_id in dict.fromkeys((*active_before, *running, *newly_ended)):
         yield from ((method, task_id) for method in events_of(None, task_id in active_before, new.tasks.get(task_id)))

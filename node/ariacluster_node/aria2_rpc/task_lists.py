@@ -14,13 +14,16 @@ from ariacluster_node.tasks.query import SortIndex
 MAX_STOPPED = 1_000
 """Number of stopped tasks that are listed, the latest ones: aria2's default of `max-download-result`."""
 
+RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
+"""States that are always active: clients take the files as soon as a download is complete."""
+
 Key = tuple[int, int]
 
 
 def is_active(task: Task) -> bool:
     """Return whether the task is active for aria2 clients. A task that moves to another node with its partial download stays
     active."""
-    return task.state is TaskState.DOWNLOADING or (task.state is TaskState.QUEUED and task.data_node is not None)
+    return task.state in RUNNING or (task.state is TaskState.QUEUED and task.data_node is not None)
 
 
 def is_waiting(task: Task) -> bool:
@@ -44,7 +47,7 @@ class TaskLists:
     def active(self) -> list[Task]:
         """Return the running tasks in order of submission."""
         state = self._replica.state
-        seqs = [*state.by_state[TaskState.DOWNLOADING], *state.by_state[TaskState.QUEUED]]
+        seqs = [seq for task_state in (*RUNNING, TaskState.QUEUED) for seq in state.by_state[task_state]]
         tasks = (state.tasks[state.order[seq]] for seq in sorted(seqs))
         return [task for task in tasks if is_active(task)]
 
@@ -78,8 +81,8 @@ class TaskLists:
         return place
 
     def progress(self, task: Task) -> Progress | None:
-        """Return the latest progress that the task's node reported."""
-        return self._node_status.progress(task.node, task.id)
+        """Return the latest progress that the task's node reported, until the download has ended."""
+        return self._node_status.progress(task.node, task.id) if task.result is None else None
 
     def counts(self) -> tuple[int, int, int]:
         """Return the number of active, waiting and stopped tasks."""
@@ -88,7 +91,8 @@ class TaskLists:
         queued = (state.tasks[task_id] for task_id in state.by_state[TaskState.QUEUED].values())
         moving = sum(map(is_active, queued))
         waiting = count[TaskState.PENDING] + count[TaskState.PAUSED] + count[TaskState.QUEUED] - moving
-        return count[TaskState.DOWNLOADING] + moving, waiting, sum(count[task_state] for task_state in FINAL)
+        active = sum(count[task_state] for task_state in RUNNING) + moving
+        return active, waiting, sum(count[task_state] for task_state in FINAL)
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""

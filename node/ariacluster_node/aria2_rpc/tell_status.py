@@ -42,6 +42,7 @@ STATUSES = {
     TaskState.PENDING: "waiting",
     TaskState.QUEUED: "waiting",
     TaskState.DOWNLOADING: "active",
+    TaskState.DELIVERING: "active",
     TaskState.PAUSED: "paused",
     TaskState.COMPLETED: "complete",
     TaskState.FAILED: "error",
@@ -144,7 +145,7 @@ class StatusReader:
 
     async def refresh(self, task: Task) -> LiveResource | None:
         """Ask the node that runs the task, and return its answer or the last known one."""
-        if is_active(task):
+        if is_active(task) and task.result is None:
             with contextlib.suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(LIVE_TIMEOUT_S):
                     answer = await self._live_details.fetch(task.id, relayed=False)
@@ -214,8 +215,9 @@ def status_of(
     result, active = task.result, is_active(task)
     if progress is not None and progress.attempt != task.attempt:
         progress = None
+    is_complete = task.state is TaskState.COMPLETED
     if result is not None:
-        total = completed = result.total_bytes
+        total, completed = result.total_bytes or int(not is_complete), _arrived(task, result.total_bytes)
     elif progress is not None:
         total, completed = progress.total or task.size, progress.completed
     else:
@@ -226,7 +228,7 @@ def status_of(
     status: Struct = {
         "completedLength": str(completed),
         "connections": str(progress.connections if active and progress else 0),
-        "dir": absolute_folder(task.spec.dir),
+        "dir": _folder(task),
         "downloadSpeed": str(progress.speed if active and progress else 0),
         "gid": task.id,
         "numPieces": str(live.piece_count if live and live.piece_count else pieces),
@@ -240,14 +242,14 @@ def status_of(
         files = LazyList(lambda: _files(task, total, completed, torrent, live))
         # Most downloads have one file, and a plain list is encoded faster.
         status["files"] = files if torrent or live or (result and len(result.files) > 1) else list(files)
-    if result is not None and (not wanted or "bitfield" in wanted):
+    if is_complete and (not wanted or "bitfield" in wanted):
         status["bitfield"] = _full_bitfield(pieces)
     elif live and live.pieces:
         status["bitfield"] = live.pieces
     if info_hash:
         status["infoHash"] = info_hash
         status["numSeeders"] = str(live.seeders if live and active else 0)
-        status["seeder"] = _flag(result is not None)
+        status["seeder"] = _flag(is_complete)
         if not wanted or "bittorrent" in wanted:
             status["bittorrent"] = _bittorrent(task, torrent)
     if task.state in FINAL:
@@ -256,6 +258,19 @@ def status_of(
     elif task.state is TaskState.PENDING and task.failures:
         status["errorMessage"] = to_text(task.failures[-1].message)  # without a code, which clients take for the end
     return {key: value for key, value in status.items() if key in wanted} if wanted else status
+
+
+def _arrived(task: Task, length: int) -> int:
+    """Return the completed bytes of a downloaded file or task. One is missing until the delivery has ended, because Sonarr
+    and others take an active download with all its bytes for a complete one that seeds."""
+    return length if task.state is TaskState.COMPLETED else max(0, length - 1)
+
+
+def _folder(task: Task) -> str:
+    """Return the task's folder with the name that it has at the first location, whose disk may have refused the given one."""
+    if task.spec.dir and (files := task.files_in()):
+        return absolute_folder("/".join(files[0].path.split("/")[:-1][: task.spec.dir.count("/") + 1]))
+    return absolute_folder(task.spec.dir)
 
 
 def _error(task: Task) -> tuple[int, str]:
@@ -306,20 +321,33 @@ def _files(
     result = task.result
     if result is not None and (torrent is None or len(result.files) == result.file_count):
         return (
-            _file(number, f"{ROOT}/{file.path}", file.length, file.length, uris_of(task) if number == 1 else [])
-            for number, file in enumerate(result.files, 1)
+            _file(
+                number,
+                f"{ROOT}/{file.path}",
+                file.length,
+                _arrived(task, file.length),
+                uris_of(task) if number == 1 else [],
+            )
+            for number, file in enumerate(task.files_in(), 1)
         )
     if live is not None and live.files:
         return (
             _file(number, f"{ROOT}/{file.path}", file.length, file.completed, uris_of(task), file.selected)
             for number, file in enumerate(live.files, 1)
         )
-    folder = absolute_folder(task.spec.dir)
+    folder = _folder(task)
     if torrent is not None:
         wanted = selected_numbers(task.spec.options, len(torrent.files))
-        top_folder = folder if torrent.single else f"{folder}/{torrent.name}"
+        top_folder = folder if torrent.single else f"{folder}/{name_of(task) if result else torrent.name}"
         return (
-            _file(number, f"{top_folder}/{file.path}", file.length, file.length if result else 0, [], number in wanted)
+            _file(
+                number,
+                f"{top_folder}/{file.path}",
+                file.length,
+                _arrived(task, file.length) if result else 0,
+                [],
+                number in wanted,
+            )
             for number, file in enumerate(torrent.files, 1)
             if not file.padding
         )

@@ -119,8 +119,9 @@ def history_entry(entry: Entry) -> HistoryEntry:
 
 def event_message(entry: Entry) -> str:
     """Return what happened as a message."""
+    is_delivery = entry.kind == Kind.TASK_COMPLETED and entry.detail
     return message(
-        f"event.{entry.kind}",
+        "copy.delivered" if is_delivery else f"event.{entry.kind}",
         n=entry.count,
         name=entry.name or entry.task,
         node=entry.node_name or entry.node,

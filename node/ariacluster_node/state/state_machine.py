@@ -69,7 +69,7 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
     state.latest_at = max(state.latest_at, at)
     try:
         outcome = _dispatch(state, command, at)
-        if len(state.changes) > before.changes and (note := note_of(command, *state.changes[-1])):
+        if len(state.changes) > before.changes and (note := note_of(command, *state.changes[-1], state.members)):
             state.notes.append(note)
     except MemoryError:
         raise  # only this node is affected, so its state would diverge: it must stop

@@ -1,6 +1,9 @@
 """The events that commands about tasks add to the history."""
 
+from collections.abc import Mapping
+
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import ASSIGNED, Task, TaskState
 from ariacluster_node.state.commands import (
     Assign,
@@ -23,6 +26,7 @@ from ariacluster_node.state.commands import (
     UseSpare,
     Withdraw,
 )
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.history import Note
 
 KIND_BY_COMMAND: dict[type, Kind] = {
@@ -81,7 +85,7 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
     return None
 
 
-def note_of(command: Command, before: Task | None, after: Task | None) -> Note | None:
+def note_of(command: Command, before: Task | None, after: Task | None, members: Mapping[str, Member]) -> Note | None:
     """Return the event that `command` caused, if any; see `kind_of`."""
     kind = kind_of(command, before, after)
     if kind is None:
@@ -95,6 +99,9 @@ def note_of(command: Command, before: Task | None, after: Task | None) -> Note |
         )
     if kind not in NODE_KINDS:
         return Note(kind, task)
+    if kind is Kind.TASK_COMPLETED and task.copies and not task.copies[0].original:
+        folder = folders_of(members).get(task.copies[0].folder)
+        return Note(kind, task, node=folder.keeper(task).id if folder else "", detail=task.spec.deliver_to or "")
     return Note(kind, task, node=task.node or "", detail=_detail(task) if after else "")
 
 

@@ -1,0 +1,107 @@
+"""What the command line, the history and aria2 clients say about deliveries and copies."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import aiohttp
+
+from tests.integration.files import steps
+from tests.support.cli import Ran, ariacluster, launch
+from tests.support.nodes import Cluster, Node
+from tests.support.servers.origin import Origin
+
+pytestmark = steps.SHARED_NODES
+
+
+async def cli(node: Node, *arguments: str) -> Ran:
+    return await ariacluster(*arguments, url=f"http://{node.address}")
+
+
+async def rpc(node: Node, method: str, *parameters: Any) -> Any:
+    """Return the result; an error as its message."""
+    _, answer = await node.post("/jsonrpc", {"id": 1, "method": f"aria2.{method}", "params": parameters})
+    return answer["result"] if "result" in answer else answer["error"]["message"]
+
+
+@asynccontextmanager
+async def drained(node: Node) -> AsyncIterator[None]:
+    await steps.ask(node, "POST", f"/nodes/{node.name}/drain", {})
+    try:
+        yield
+    finally:
+        await steps.ask(node, "POST", f"/nodes/{node.name}/undrain")
+
+
+async def delivering(node: Node, task: Any) -> Any:
+    return await steps.task_when(node, task, lambda found: found["status"] == "delivering", "the task is delivering")
+
+
+async def test_aria2_client_sees_download_active_until_it_has_arrived(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    b.downloads.joinpath("episode.mkv").write_bytes(b"another file")
+    async with aiohttp.ClientSession() as session, session.ws_connect(f"http://{c.address}/jsonrpc") as socket:
+        async with drained(b):
+            task = await steps.add(a, web.put("/episode.mkv", b"episode"), deliver_to=b.name)
+            gid = (await delivering(c, task))["id"]
+
+            [status] = await rpc(c, "tellActive")
+            assert status == await rpc(c, "tellStatus", gid)
+            assert (status["status"], status["completedLength"], status["totalLength"]) == ("active", "6", "7")
+            assert (await rpc(c, "getGlobalStat"))["numActive"] == "1"
+            assert await rpc(c, "pause", gid) == f"GID#{gid} cannot be paused now"
+            assert await rpc(c, "removeDownloadResult", gid) == f"Could not remove download result of GID#{gid}"
+            assert [await rpc(c, "pauseAll"), await rpc(c, "purgeDownloadResult")] == ["OK", "OK"]
+            assert not await steps.ask(c, "GET", f"/history?kind=task_completed&task={gid}")
+
+        events = [(await socket.receive_json(timeout=steps.PATIENCE_S))["method"] for _ in range(2)]
+
+    assert events == ["aria2.onDownloadStart", "aria2.onDownloadComplete"]
+    assert b.downloads.joinpath("episode.1.mkv").read_bytes() == b"episode"
+    status = await rpc(c, "tellStatus", gid)
+    assert (status["status"], status["completedLength"]) == ("complete", "7")
+    assert [file["path"] for file in status["files"]] == ["/downloads/episode.1.mkv"]
+    [event] = await steps.ask(c, "GET", f"/history?kind=task_completed&task={gid}")
+    assert event["text"] == f"episode.1.mkv was delivered to {b.name}."
+
+
+async def test_aria2_client_cancels_delivery_by_removing_it(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    async with drained(b):
+        gid = (await delivering(a, await steps.add(a, web.put("/empty", b""), deliver_to=b.name)))["id"]
+        status = await rpc(a, "tellStatus", gid)
+        assert status["completedLength"] != status["totalLength"]
+
+        assert await rpc(a, "remove", gid) == gid
+
+    assert (await rpc(a, "tellStatus", gid))["status"] == "removed"
+    assert await rpc(a, "removeDownloadResult", gid) == "OK"
+
+
+async def test_add_with_watch_says_what_blocks_delivery_and_prints_final_path(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    arguments = (web.put("/film", b"film"), "--node", a.name, "--deliver-to", b.name, "--watch")
+    async with drained(b):
+        process = await launch("add", *arguments, url=f"http://{c.address}")
+        assert process.stdout
+        try:
+            async with asyncio.timeout(steps.PATIENCE_S):
+                while b"delivering" not in (line := await process.stdout.readline()):
+                    assert line
+        except BaseException:
+            with suppress(ProcessLookupError):
+                process.kill()
+            raise
+    out, _ = await process.communicate()
+
+    assert f"Waiting for {b.name}: {b.name} is draining" in line.decode()
+    assert (process.returncode, out.decode().split()[-2:]) == (0, ["film", f"{b.name}:{b.downloads}/film"])
+    assert b.downloads.joinpath("film").read_bytes() == b"film"
+
+
+async def test_add_with_watch_waits_for_all_copies(cluster: Cluster, web: Origin) -> None:
+    ran = await cli(cluster.nodes[2], "add", web.put("/thrice", b"3"), "--copies", "3", "--watch")
+
+    assert all(node.downloads.joinpath("thrice").exists() for node in cluster.nodes)
+    assert (ran.code, set(ran.out.split()[-3:])) == (0, {f"{one.name}:{one.downloads}/thrice" for one in cluster.nodes})
