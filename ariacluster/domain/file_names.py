@@ -16,8 +16,8 @@ from ariacluster.domain.url_parser import decoded, has_token, lower, split
 MAX_NAME_BYTES = 255
 """NAME_MAX of every common file system."""
 
-MAX_PARTIAL_NAME_BYTES = MAX_NAME_BYTES - len(".aria2__temp")
-"""Limit while a download runs: aria2 adds this suffix for its control file."""
+MAX_PARTIAL_NAME_BYTES = MAX_NAME_BYTES - len(".999999.aria2__temp")
+"""Limit while a download runs: the name may get a number, and aria2 adds a suffix for its control file."""
 
 MAX_PATH_BYTES = 3_072
 """Limit for a path below the download folder. It leaves 1,024 bytes of PATH_MAX for that folder, on any node."""
@@ -63,6 +63,9 @@ _ENCODED_WORD = re.compile(r"=\?[\w-]+\?[bq]\?", re.IGNORECASE)
 _UNPRINTABLE = re.compile("[\0-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _DEVICE = re.compile(r"(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\.|$)", re.IGNORECASE)
 """Windows opens a device for these names, whatever their extension."""
+
+_RESERVED = re.compile(rf"^\[METADATA]|\.aria2(?:__temp)?$|^{re.escape(STAGING)}$", re.IGNORECASE)
+"""The names of aria2's own files, and of the cluster's folder."""
 
 
 def split_path(path: str, field: str = "files") -> tuple[str, ...]:
@@ -114,9 +117,11 @@ def _has_type(name: str) -> bool:
 
 
 def staging_name(name: str) -> str:
-    """Return a name that leaves room for the control file's, and that can't be taken for one of aria2's own files."""
-    is_reserved = name.endswith(".aria2") or name.startswith("[METADATA]")
-    return fit(f"_{name}_" if is_reserved else name, MAX_PARTIAL_NAME_BYTES)
+    """Return the name of a file while it is downloaded. Every disk accepts it and its control file's, and it can't be taken for
+    one of aria2's own files. The result, and an empty name, stay as they are."""
+    staged = name and portable_name(fit(name, MAX_PARTIAL_NAME_BYTES))
+    staged = f"_{staged}_" if _RESERVED.search(staged) else staged
+    return staged if staged == name else staging_name(staged)
 
 
 def to_file_name(text: str) -> str:
@@ -139,7 +144,7 @@ def portable_name(name: str) -> str:
     return kept.ljust(max(1, len(name)), "_")
 
 
-def portable_paths(paths: Iterable[str]) -> list[str]:
+def portable_paths(paths: Iterable[str], rename: Callable[[str], str] = portable_name) -> list[str]:
     """Return relative paths of files that stay in their folder on every system. Names that would be the same there, where case
     and Unicode normalization don't count, get a number."""
     taken: set[str] = set()
@@ -149,7 +154,20 @@ def portable_paths(paths: Iterable[str]) -> list[str]:
         taken.add(_folded(path))
         return is_free
 
-    return distinct_paths(paths, portable_name, claim)
+    return distinct_paths(paths, rename, claim)
+
+
+def logical_paths(paths: Iterable[str]) -> list[str]:
+    """Return the paths by which the files of a download are known, whatever their disk. Only names that are too long, taken or
+    the cluster's own are changed."""
+    taken = {STAGING}
+
+    def claim(path: str, _is_folder: bool) -> bool:
+        is_free = path not in taken
+        taken.add(path)
+        return is_free
+
+    return distinct_paths(paths, lambda name: fit(name) or "_", claim)
 
 
 def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Callable[[str, bool], bool]) -> list[str]:

@@ -5,7 +5,7 @@ tenths of a second: call this in a thread.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple, NoReturn
 from xml.parsers import expat
@@ -49,7 +49,8 @@ class MetalinkFile(NamedTuple):
     """A file of a Metalink.
 
     `urls`: links to the file, the most preferred first. `documents`: links to torrents of the same file. `checksum`:
-    the strongest one that aria2 supports, as `TYPE=HEX`. `size` in bytes, 0 if unknown.
+    the strongest one that aria2 supports, as `TYPE=HEX`. `size` in bytes, 0 if unknown. `is_signed`: aria2 saves
+    its signature as `NAME.sig`.
     """
 
     name: str
@@ -57,11 +58,11 @@ class MetalinkFile(NamedTuple):
     urls: tuple[str, ...] = ()
     checksum: str | None = None
     documents: tuple[str, ...] = ()
+    is_signed: bool = False
 
 
 class Metalink(NamedTuple):
     files: tuple[MetalinkFile, ...]
-    has_doctype: bool = False
 
     @property
     def size(self) -> int:
@@ -88,28 +89,20 @@ def read_metalink(data: bytes) -> Metalink:
         raise _invalid(message("metalink.root", root=repr(reader.root[:200]), v4=V4, v3=V3))
     if not reader.files:
         raise _invalid("metalink.empty")
-    return Metalink(tuple(reader.files), limits.has_doctype)
+    return Metalink(tuple(reader.files))
 
 
-def rewrite(data: bytes, rename: Callable[[str], str]) -> bytes:
-    """Return a Metalink that `read_metalink` has accepted, with other file names and without its DTD."""
+def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile], Mapping[str, str]]) -> bytes:
+    """Return a Metalink without a DTD, in which the files have these names and other links. `links_for` gets each renamed file,
+    and maps its old links to new ones. Raises `InvalidInput`."""
     from xml.etree import ElementTree  # few nodes ever need it
-
-    root = ElementTree.fromstring(data)
-    for file in root.iterfind(".//{*}file[@name]"):
-        file.set("name", rename(file.attrib["name"]))
-    return ElementTree.tostring(root, encoding="unicode").encode()
-
-
-def with_links(data: bytes, links_for: Callable[[MetalinkFile], Mapping[str, str]]) -> bytes:
-    """Return a Metalink in which each file has other links: `links_for` maps the old ones to them. Raises `InvalidInput`."""
-    from xml.etree import ElementTree
 
     files = read_metalink(data).files
     root = ElementTree.fromstring(data)
     elements = (element for element in root.iter() if element.tag in (f"{{{V3}}}file", f"{{{V4}}}file"))
-    for file, element in zip(files, elements, strict=False):
-        links = links_for(file)
+    for file, name, element in zip(files, names, elements, strict=False):
+        element.set("name", name)
+        links = links_for(file._replace(name=name))
         for link in (*element.iterfind(".//{*}url"), *element.iterfind(".//{*}metaurl")):
             link.text = links.get((link.text or "").strip(), link.text)
         if file.checksum:
@@ -192,6 +185,7 @@ class _Reader:
     def _begin(self) -> None:
         self._name = ""
         self._size = 0
+        self._is_signed = False
         self._piece_lengths: list[int] = []
         self._urls: list[tuple[int, int, str]] = []
         self._documents: list[tuple[int, int, str]] = []
@@ -238,6 +232,8 @@ class _Reader:
                 self._link(text, attributes)
             case "file", "metaurl" if attributes.get("mediatype") == "torrent":
                 self._documents.append((_rank(attributes), len(self._documents), text))
+            case (("file" | "verification"), "signature"):
+                self._is_signed = bool(text and attributes.get("mediatype" if inside == "file" else "type"))
             case ("file", "hash") | ("verification", "hash"):
                 kind = attributes.get("type", "").lower()
                 kind = f"sha-{kind[3:]}" if kind.startswith("sha") and kind[3:].isdigit() else kind
@@ -265,6 +261,7 @@ class _Reader:
                 urls=tuple(url for _, _, url in sorted(self._urls)),
                 checksum=f"{kind}={self._digests[kind]}" if kind else None,
                 documents=tuple(url for _, _, url in sorted(self._documents)),
+                is_signed=self._is_signed,
             )
         )
         self._begin()

@@ -201,7 +201,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file that is being downloaded; path relative to the download folder. `number`: as in `select-file`."""
+    """A file that is being downloaded; path relative to the download folder. `number`: as in `select-file`; 0 for a
+    Metalink, of which only the selected files are listed."""
 
     path: str
     length: int

@@ -171,7 +171,7 @@ async def test_redirect_to_another_server_passes_through_the_gateway(bench: Benc
     bench.origin.expire("/moved", to=f"http://cdn.test:{port}{path}")
     download = await bench.download(bench.origin.url("/moved"))
     assert (download.status, download.completed) == ("complete", 20_000_000)
-    assert (tmp_path / "files" / download.name).read_bytes() == bench.origin.body(path)
+    assert (tmp_path / "files" / download.files[0].path).read_bytes() == bench.origin.body(path)
 
 
 async def test_gateway_serves_only_its_downloads(bench: Bench) -> None:
@@ -219,7 +219,7 @@ async def test_redirect_gets_no_secrets_even_over_an_open_connection(bench: Benc
         target = storage.url("/bytes/6/9e3510c2").replace(NETWORK, "cdn.test")
         await bench.download(target)
         download = await bench.download(bench.origin.url("/model.bin", login=1, quota=1, redirect=target), **SECRETS)
-        assert (download.status, download.name, got_secrets(storage)) == ("complete", "model.bin", False)
+        assert (download.status, download.files[0].name, got_secrets(storage)) == ("complete", "model.bin", False)
 
 
 async def test_redirect_back_to_the_first_server_has_the_secrets_again(bench: Bench) -> None:
@@ -312,7 +312,7 @@ async def test_names_that_aria2_cannot_use_are_kept(bench: Bench, tmp_path: Path
         (url("/bytes/6/get", disposition=long, chunked=1, ranges=0), cut),
     ):
         download = await bench.download(link)
-        assert (download.status, download.name) == ("complete", name)
+        assert (download.status, download.files[0].name) == ("complete", name)
         assert not (tmp_path / "files" / "notes.aria2").exists()
 
 
@@ -375,7 +375,7 @@ async def test_unusual_headers_are_read_as_in_a_browser(bench: Bench) -> None:
     ):
         async with responding(f"HTTP/1.1 {head}\r\nContent-Length: 4\r\n\r\nbody") as url:
             download = await bench.download(url)
-        assert (download.status, download.completed, download.name) == ("complete", 4, "a b.zip"), head
+        assert (download.status, download.completed, download.files[0].name) == ("complete", 4, "a b.zip"), head
 
 
 async def test_redirects_that_aria2_misreads_are_followed(bench: Bench) -> None:

@@ -7,11 +7,12 @@ from itertools import chain, islice
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.file_names import MAX_PARTIAL_NAME_BYTES, fit, split_extension
+from ariacluster.domain.file_names import logical_paths, portable_paths, staging_name
 from ariacluster.domain.file_selection import padding_of
-from ariacluster.domain.metalink import read_metalink, rewrite
+from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster_node.storage.interface import StagedFile
 
 GZIP = b"\x1f\x8b"
 
@@ -28,61 +29,63 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     links: tuple[str, ...] = ()
     """Mirrors, web seeds and trackers."""
     folder: str = ""
-    """The name of a torrent with several files."""
+    """The name of a torrent with several files, and a slash."""
+    files: tuple[StagedFile, ...] = ()
+    """Their paths are the same on every node, and no disk refuses or confuses them, apart from `folder`."""
+    moved: frozenset[int] = frozenset()
+    """Files of a torrent for which aria2 would choose another path."""
+    has_control_file: bool = True
+    """False if the disk refuses the torrent's name."""
+    signed: frozenset[str] = frozenset()
+    """Paths of the files of a Metalink that have a signature."""
     padding: frozenset[int] = frozenset()
     """Files that only align pieces (BEP 47)."""
     padding_size: int = 0
     """Bytes of padding among the selected files."""
     padding_seeds: Mapping[int, int] = {}
     """Sizes of the padding files, if the torrent has web seeds."""
-    new_paths: Mapping[int, str] = {}
-    """Replacements for paths that have been cleaned, or are too long for file systems."""
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
     """Read a document. Raises `InvalidInput` if it can't be used. Call this in a thread."""
     if kind != "torrent":
-        files, has_doctype = read_metalink(data)
-        # aria2 has no option to rename these files, and what it does with a DTD depends on its XML library.
-        if has_doctype or any(_shorten_path(file.name) != file.name for file in files):
-            data = rewrite(data, _shorten_path)
-        mirrors = (url for file in files for url in file.urls)
-        return DocumentFile(kind=kind, data=data, links=tuple(islice(mirrors, MAX_LINKS)))
+        listed = read_metalink(data).files
+        names = [file.name for file in listed]
+        paths = portable_paths(names, staging_name)
+        return DocumentFile(
+            kind=kind,
+            data=data,
+            links=tuple(islice((url for file in listed for url in file.urls), MAX_LINKS)),
+            files=tuple(map(StagedFile, paths, names)),
+            signed=frozenset(path for path, file in zip(paths, listed, strict=True) if file.is_signed),
+        )
     torrent = read_torrent(data)
     padding, size = padding_of(torrent.files, options)
+    # aria2 names the control file after the torrent, and only a folder of the same name is resumed. So it keeps its name.
+    folder = "" if torrent.single else f"{logical_paths([torrent.name])[0]}/"
+    files, top = _files_of(torrent, folder), "" if torrent.single else f"{torrent.name}/"
     return DocumentFile(
         kind=kind,
         data=data,
         links=tuple(islice(chain(torrent.web_seeds, *torrent.trackers), MAX_LINKS)),
-        folder="" if torrent.single else torrent.name,
+        folder=folder,
+        files=files,
+        moved=frozenset(
+            number
+            for number, file in enumerate(torrent.files, 1)
+            if file.renamed or files[number - 1].path != top + file.path
+        ),
         padding=padding,
         padding_size=size,
         padding_seeds={number: torrent.files[number - 1].length for number in padding if torrent.web_seeds},
-        new_paths=_new_paths(torrent),
     )
 
 
-def _new_paths(torrent: Torrent) -> dict[int, str]:
-    folder = "" if torrent.single else f"{torrent.name}/"
-    short_folder = _shorten_path(folder)
-    return {
-        number: short
-        for number, file in enumerate(torrent.files, 1)
-        if (short := short_folder + _shorten_path(file.path)) != folder + file.path or file.renamed
-    }
-
-
-def _shorten_path(path: str) -> str:
-    return "/".join(map(_shorten, path.split("/")))
-
-
-def _shorten(name: str) -> str:
-    """Cut a name that is too long. A checksum keeps names apart that differ only in the part that is cut."""
-    if fit(name) == name:
-        return name
-    mark = f"~{zlib.crc32(name.encode()):08x}"
-    stem, extension = split_extension(fit(name, MAX_PARTIAL_NAME_BYTES - len(mark)))
-    return stem + mark + extension
+def _files_of(torrent: Torrent, folder: str) -> tuple[StagedFile, ...]:
+    own = list(dict.fromkeys(file.path for file in torrent.files))  # padding files may share a path
+    paths = (folder + path for path in portable_paths(own, staging_name))
+    files = dict(zip(own, map(StagedFile, paths, logical_paths(folder + path for path in own)), strict=True))
+    return tuple(files[file.path] for file in torrent.files)
 
 
 def may_be_torrent(head: bytes) -> bool:

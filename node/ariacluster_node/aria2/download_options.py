@@ -72,9 +72,12 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.in_order:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
-    if job.document and job.document.new_paths:
+    if job.document and job.document.moved:
+        paths = ((number, job.document.files[number - 1].path) for number in sorted(job.document.moved))
         # aria2 strips spaces from the value, so without the dot, a folder called " .." would lead outside.
-        options["index-out"] = [f"{number}=./{path}" for number, path in job.document.new_paths.items()]
+        options["index-out"] = [f"{number}=./{path}" for number, path in paths]
+    if job.document and not job.document.has_control_file:
+        options["check-integrity"] = "true"  # finds the pieces of an earlier attempt
     if job.checksum is not None:
         options["checksum"] = job.checksum
     if job.is_metalink:

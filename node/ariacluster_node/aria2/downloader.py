@@ -16,12 +16,13 @@ from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
+from ariacluster_node.aria2.file_lists import adapt_to_disk, running_files
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
-from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, Download, Job
-from ariacluster_node.aria2.linked_documents import Fault, Finished, check_completed, continue_magnet, fault_of_empty
+from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
+from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, continue_magnet, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
-from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold
+from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
 from ariacluster_node.gateway.download import GatewayDownload
 from ariacluster_node.gateway.errors import GatewayError, Redirected
 from ariacluster_node.gateway.network import Network
@@ -76,13 +77,20 @@ _CANNOT_WRITE = frozenset({15, 16, 17, 18})
 
 @dataclass(slots=True)
 class _Running:
-    """A job that aria2 has. `split`: the addresses that have got more connections. `is_verified`: it is really complete."""
+    """A job that aria2 has. `split`: the addresses that have got more connections. `files`: set once it is really complete."""
 
     job: Aria2Job
     gateway: GatewayDownload
     split: frozenset[str] = frozenset()
-    is_verified: bool = False
     files: tuple[StagedFile, ...] = ()
+
+    @property
+    def plain_file(self) -> StagedFile | None:
+        """The file of a job without a document, with the server's name. Either is empty if the gateway doesn't know it."""
+        if self.job.document or not self.gateway.files:
+            return None
+        file = self.gateway.files[0]
+        return StagedFile(file.name, file.final_name or (unusable_name(self.job) if self.gateway.ftp_links else ""))
 
 
 class Aria2Downloader:
@@ -332,16 +340,10 @@ class Aria2Downloader:
             return await self._continue_as(job.with_stored_document(), failed)
         if failed.error_code not in _CANNOT_WRITE:
             return failed
-        files = await self._selected_files(family)
-        paths = "".join(file["path"].removeprefix(str(job.folder)) for file in files)
-        size = max((int(file["length"]) for file in files), default=0)
-        fits = await asyncio.to_thread(accepts_file, job.folder, paths, size)
+        files = await member_files(self._supervisor.rpc, family, job)
+        size = max((file.length for file in files.values()), default=0)
+        fits = await asyncio.to_thread(accepts_file, job.folder, "file", size)
         return failed if fits else replace(failed, error_code=FILE_SYSTEM_LIMIT)
-
-    async def _selected_files(self, family: Sequence[Entry]) -> list[dict[str, Any]]:
-        answers = await self._supervisor.rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
-        lists = (answer for answer in answers if isinstance(answer, list))
-        return [file for files in lists for file in files if file["selected"] == "true"]
 
     async def _continue_as(self, job: Aria2Job, ended: Download) -> Download:
         """Replace a download that has ended by the job that it has led to."""
@@ -357,11 +359,14 @@ class Aria2Downloader:
         if (running := self._running.get(gid)) is None:
             return None
         job, reveal = running.job, running.gateway.reveal
+        members: dict[str, DetailFile] = {}
         if job.is_metalink:
             family = (await self._families()).get(gid, [])
+            members = await member_files(self._supervisor.rpc, family, job)
             gid = next((entry.gid for entry in family if entry.status == "active"), gid)
         if (detail := await detail_of(self._supervisor.rpc, gid, job)) is None:
             return None
+        detail = replace(detail, files=running_files(running.job, detail.files, members, running.plain_file))
         if any(file.is_in_doubt for file in running.gateway.files):
             # Readers wait until the checksum has shown that the pieces belong together.
             detail = replace(detail, pieces="0" * len(detail.pieces))
@@ -404,10 +409,9 @@ class Aria2Downloader:
         download = replace(download, extra_bytes=steering.extra_bytes, document=document, files=running.files)
         if job.document is None and gateway.files:
             file = gateway.files[0]
-            name = file.final_name or (unusable_name(job) if gateway.ftp_links else "")
-            download = replace(download, name=name, validator=file.validator, page=file.page)
+            download = replace(download, validator=file.validator, page=file.page)
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
-        if not running.is_verified and (error := gateway.change or (gateway.error if has_no_answer else None)):
+        if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
             return replace(
                 download,
                 status="error",
@@ -441,25 +445,23 @@ class Aria2Downloader:
         """Apply `check_completed` to the downloads that have just become complete."""
         complete = (self._running.get(gid) for gid, one in downloads.items() if one.status == "complete" or one.seeding)
         # Check only once: the files are moved afterwards.
-        if ended := [running for running in complete if running and not running.is_verified]:
-            jobs = [running.job for running in ended]
-            selected = {
-                job.gid: {Path(file["path"]) for file in await self._selected_files(found[job.gid])}
-                for job in jobs
-                if job.is_metalink
-            }
-            results = await asyncio.to_thread(check_completed, jobs, selected)
-            for running, result in zip(ended, results, strict=True):
-                gid, running.is_verified = running.job.gid, isinstance(result, Finished)
-                if isinstance(result, Finished):
-                    running.files = result.files
-                    downloads[gid] = replace(downloads[gid], files=result.files)
-                elif isinstance(result, Aria2Job):
+        if ended := [running for running in complete if running and not running.files]:
+            jobs = []
+            for running in ended:
+                job = running.job
+                members = await member_files(self._supervisor.rpc, found[job.gid], job) if job.is_metalink else {}
+                jobs.append(Ended(job, members.keys(), running.plain_file))
+            for running, result in zip(ended, await asyncio.to_thread(check_completed, jobs), strict=True):
+                gid = running.job.gid
+                if isinstance(result, Aria2Job):
                     downloads[gid] = await self._continue_as(result, downloads[gid])
                 elif isinstance(result, Fault):
                     downloads[gid] = replace(
                         downloads[gid], status="error", error_code=result.code, error_message=result.reason
                     )
+                else:
+                    running.files = result
+                    downloads[gid] = replace(downloads[gid], files=result)
         return downloads
 
     async def _launch(self) -> Aria2Process:
@@ -510,6 +512,8 @@ async def _apply_limits(rpc: Rpc, limits: Aria2Limits) -> None:
 def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
     """Like `gateway_jobs.prepare`, but an error concerns only this job. Blocking."""
     try:
+        if document := running.job.document:
+            running.job = replace(running.job, document=adapt_to_disk(document, running.job.folder))
         return gateway_jobs.prepare(running.job, running.gateway, proxy)
     except Exception as error:
         log.warning("download not prepared", task=running.job.gid, error=type(error).__name__)

@@ -7,7 +7,6 @@ connection per URI, so a download starts with each address once and gets duplica
 
 import asyncio
 import re
-from collections import Counter
 from contextlib import closing
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -86,7 +85,6 @@ def _magnet_for_aria2(link: str, download: GatewayDownload) -> str:
 
 def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
     assert job.document is not None
-    seen: Counter[str] = Counter()
 
     async def send_torrent(link: str, _: ByteRange) -> Reply:
         data = b""
@@ -107,13 +105,12 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         )
 
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
-        seen[file.name] += 1
-        spec = FileSpec(file.name, file.size, file.checksum is not None, f"{seen[file.name]}/{file.name}")
+        spec = FileSpec(file.name, file.size, file.checksum is not None, key=file.name)
         torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
 
-    return metalink.with_links(job.document.data, addresses_of)
+    return metalink.rewrite(job.document.data, [file.path for file in job.document.files], addresses_of)
 
 
 def _is_http(link: str) -> bool:

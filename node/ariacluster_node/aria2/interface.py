@@ -18,7 +18,7 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     bytes per second.
 
     `status` is aria2's: active, waiting, paused, complete, error, removed. `seeding`: it is complete and active only to
-    upload. `name`: file name that the server gave it, if it is one file. `validator`: of the server's response, see
+    upload. `validator`: of the server's response, see
     `Version`. `page`: the title of the error page that the file seems to be. `error_kind`: set if the gateway knows the cause;
     `error_message` is then a message for users. `retry_after`: delay in ms that the server asked for.
     """
@@ -35,7 +35,6 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     error_kind: FailureKind | None = None
     seeding: bool = False
     page: str = ""
-    name: str = ""
     validator: str = ""
     retry_after: int = 0
     extra_bytes: int = 0
@@ -85,15 +84,18 @@ class Aria2Totals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DetailFile(msgspec.Struct, frozen=True):
-    """A file of a download: its path relative to the folder of the job, bytes in all and so far, and whether it is wanted.
-    `offset`: bytes before it in the pieces. `number`: as in `select-file`."""
+    """A file of a download: `path` and `name` as in `StagedFile`, bytes in all and so far, and whether it is wanted.
+    `offset`: bytes before it in the pieces. `number`: as in `select-file`, 0 for a Metalink."""
 
     path: str
+    name: str
     length: int
     completed: int
     selected: bool
     offset: int = 0
     number: int = 1
+    available: int | None = None
+    """Bytes that can be read, if the pieces are those of another file of its Metalink."""
 
 
 class Detail(msgspec.Struct, frozen=True, kw_only=True):

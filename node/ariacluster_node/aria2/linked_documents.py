@@ -9,7 +9,7 @@ aria2 also reports "complete" for a document that selects no file. So `check_com
 
 import asyncio
 import os
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -21,17 +21,17 @@ from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.task_validation import METALINKS
-from ariacluster.domain.torrent import read_torrent
 from ariacluster.messages import message
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of, may_be_torrent
 from ariacluster_node.aria2.download_options import Aria2Job, options_of
+from ariacluster_node.aria2.file_lists import adapt_to_disk, complete_files
 from ariacluster_node.aria2.rpc import Call
 from ariacluster_node.aria2.status import Entry
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
 from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
 from ariacluster_node.storage.interface import StagedFile
-from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS, finished_files
+from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
 from ariacluster_node.storage.safe_paths import list_tree
 
 log = structlog.get_logger()
@@ -56,7 +56,7 @@ def _take_saved_torrent(job: Aria2Job, path: Path) -> DocumentFile:
     try:
         data = path.read_bytes()
         path.unlink()
-        document = _torrent_document(job, data)
+        document = adapt_to_disk(_torrent_document(job, data), job.folder)
     except (OSError, InvalidInput):
         return DocumentFile(kind="torrent", data=b"")
     return msgspec.structs.replace(document, data=b"")
@@ -66,8 +66,7 @@ def _torrent_document(job: Aria2Job, data: bytes) -> DocumentFile:
     try:
         return file_of("torrent", data, job.options)
     except InvalidInput:  # the torrent may be valid and only lack a selected file, which `_check` reports later
-        read_torrent(data)  # raises if the torrent itself is invalid
-        return DocumentFile(kind="torrent", data=data)
+        return msgspec.structs.replace(file_of("torrent", data, {}), padding_size=0)
 
 
 class Fault(NamedTuple):
@@ -77,30 +76,30 @@ class Fault(NamedTuple):
     reason: str
 
 
-class Finished(NamedTuple):
-    """The files of a download that is really complete."""
+class Ended(NamedTuple):
+    """A job that aria2 reports as complete; see `complete_files`."""
 
-    files: tuple[StagedFile, ...]
+    job: Aria2Job
+    members: Collection[str] = ()
+    plain: StagedFile | None = None
 
 
-def check_completed(
-    jobs: Sequence[Aria2Job], selected: Mapping[str, Container[Path]]
-) -> list[Fault | Aria2Job | Finished]:
-    """Return for each job its fault, the job that continues it, or its files if it is really complete. Blocking.
+Verdict = Fault | Aria2Job | tuple[StagedFile, ...]
 
-    `selected`: by GID, the files that aria2 has downloaded for a Metalink.
-    """
-    results: list[Fault | Aria2Job | Finished] = []
-    for job in jobs:
+
+def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
+    """Return for each job its fault, the job that continues it, or its files if it is really complete. Blocking."""
+    results: list[Verdict] = []
+    for ended in jobs:
         try:
-            results.append(_check(job, selected.get(job.gid)) or Finished(finished_files(job.folder)))
+            results.append(_check(*ended))
         except Exception as error:
-            log.exception("download not checked", task=job.gid)
+            log.exception("download not checked", task=ended.job.gid)
             results.append(Fault(IO_ERROR, explain(error)))
     return results
 
 
-def _check(job: Aria2Job, selected: Container[Path] | None) -> Fault | Aria2Job | None:
+def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> Verdict:
     try:
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
         followed = _follow_document(job, job.folder / name) if (name := _new_file(found)) else None
@@ -112,19 +111,15 @@ def _check(job: Aria2Job, selected: Container[Path] | None) -> Fault | Aria2Job 
             return job.with_stored_document()
         if followed:
             return followed
-        if selected is not None or not (job.document or job.is_magnet):
-            _remove_partial_files(job.folder, found, keep=selected or ())
-        if VERSIONS in found:
+        if job.is_metalink or not (job.document or job.is_magnet):
+            _remove_partial_files(job.folder, found, keep={job.folder / path for path in members})
+        if found.get(VERSIONS):
             (job.folder / VERSIONS).unlink()
+        return complete_files(job, members, plain) or fault_of_empty(job)
     except (FileNotFoundError, NotADirectoryError):
         return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
-    selection = job.options.get(SELECT_FILE)
-    # The control file of a torrent stays when there was nothing to select.
-    if name or any(not (selection and one.endswith(SUFFIX)) for one in _file_names(job.folder)):
-        return None
-    return fault_of_empty(job)
 
 
 def _is_message(path: Path) -> bool:
@@ -192,12 +187,3 @@ def _new_file(found: Mapping[str, bool]) -> str | None:
         name for name, is_file in found.items() if is_file and not name.endswith(own) and name + SUFFIX not in found
     ]
     return files[0] if len(files) == 1 else None
-
-
-def _file_names(folder: Path) -> Iterator[str]:
-    """Yield the names of all files below the folder. `os.walk` recurses, and a torrent may exceed Python's limit."""
-    pending = [os.fspath(folder)]
-    while pending:
-        top, folders, names = next(os.walk(pending.pop()), ("", [], []))
-        pending += (os.path.join(top, name) for name in folders if not os.path.islink(os.path.join(top, name)))
-        yield from names

@@ -2,7 +2,7 @@
 
 import itertools
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -174,9 +174,9 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
         piece_count=status.num_pieces,
         pieces=status.bitfield,
         files=tuple(
-            _file(file, job.folder, offset, number)
+            _file(file, job, offset, number)
             for number, (file, offset) in enumerate(zip(status.files, offsets, strict=False), 1)
-            if number not in padding
+            if number not in padding and not file.path.startswith("[METADATA]")  # real files have absolute paths
         ),
         servers=tuple(
             sorted(
@@ -192,10 +192,22 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
     )
 
 
-def _file(file: _File, folder: Path, offset: int, number: int) -> DetailFile:
-    path = Path(file.path)
-    name = str(path.relative_to(folder)) if path.is_relative_to(folder) else path.name
-    return DetailFile(name, file.length, file.completed_length, file.selected == "true", offset, number)
+async def member_files(rpc: Rpc, family: Sequence[Entry], job: Job) -> dict[str, DetailFile]:
+    """Return the selected files of all downloads of a family by path. Only those of complete downloads are available."""
+    answers = await rpc.multicall([Call("aria2.getFiles", (entry.gid,)) for entry in family])
+    files = (
+        msgspec.structs.replace(_file(file, job), available=file.length if entry.status == "complete" else 0)
+        for entry, answer in zip(family, answers, strict=True)
+        if not isinstance(answer, Refused)
+        for file in msgspec.convert(answer, list[_File], strict=False)
+    )
+    return {file.path: file for file in files if file.selected}
+
+
+def _file(file: _File, job: Job, offset: int = 0, number: int = 1) -> DetailFile:
+    whole = Path(file.path)
+    path = str(whole.relative_to(job.folder)) if whole.is_relative_to(job.folder) else whole.name
+    return DetailFile(path, path, file.length, file.completed_length, file.selected == "true", offset, number)
 
 
 def _servers(answer: Any) -> list[tuple[str, int]]:

@@ -38,7 +38,7 @@ class RunningFile:
         while start < stop:
             before, gap = start, await self._next_gap(start)
             source = (
-                read_blocks(self._file, self._entry.path, start, min(stop, gap))
+                read_blocks(self._file, self._entry.name, start, min(stop, gap))
                 if gap > start
                 else self._steer(start, stop)
             )
@@ -72,14 +72,15 @@ class RunningFile:
             if self._replica.node_id != task.node:  # another node was faster
                 raise self._stopped()
             return self._entry.length
-        if detail is None or all(file.path != self._entry.path for file in detail.files):
+        entry = next((file for file in detail.files if file.path == self._entry.path), None) if detail else None
+        if detail is None or entry is None:
             return offset
         if await self._file.is_deleted():  # aria2 has started over, and its pieces are those of another file
             raise self._stopped()
-        return next_gap(pieces_of(detail), detail.piece_length, self._entry, offset)
+        return next_gap(pieces_of(detail), detail.piece_length, entry, offset)
 
     def _stopped(self) -> Unavailable:
-        return Unavailable("file_error.stopped", name=self._entry.path)
+        return Unavailable("file_error.stopped", name=self._entry.name)
 
 
 async def read_blocks(file: LocalFile, name: str, start: int, stop: int) -> AsyncGenerator[bytes, None]:
@@ -99,6 +100,8 @@ def pieces_of(detail: Detail) -> str:
 
 def next_gap(pieces: str, piece_length: int, file: DetailFile, offset: int = 0) -> int:
     """Return the offset of the file's first missing byte from `offset` on, or its length."""
+    if file.available is not None:
+        return max(offset, file.available)
     if not pieces or not piece_length:
         return offset
     missing = pieces.find("0", (file.offset + offset) // piece_length)

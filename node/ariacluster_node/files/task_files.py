@@ -165,7 +165,9 @@ class TaskFiles:
         files = _selected_files(detail) if detail else []
         _check_number(task, index, len(files))
         entry = files[index - 1]
-        name = entry.path.rsplit("/", 1)[-1]
+        name = entry.name.rsplit("/", 1)[-1]
+        if entry.available == 0 and entry.length and not entry.completed:
+            raise NotReady("file_error.not_started", name=name)
         if not entry.length:
             raise NotReady("file_error.no_size", name=name)
         file = await self._stored_files.open_partial(task.id, entry.path)
@@ -302,13 +304,13 @@ def _file(task: Task, index: int, path: str, length: int, available: int) -> Tas
 
 def _selected_files(detail: Detail) -> list[DetailFile]:
     """Return the selected files of a running download, in the order that they have once they are published."""
-    files = [file for file in detail.files if file.selected and not file.path.startswith("[METADATA]")]
-    return sorted(files, key=lambda file: file.path.split("/"))
+    files = [file for file in detail.files if file.selected]
+    return sorted(files, key=lambda file: file.name.split("/"))
 
 
 def _running_files(task: Task, detail: Detail) -> list[TaskFileResource]:
     folder, pieces = f"{task.spec.dir}/" if task.spec.dir else "", pieces_of(detail)
     return [
-        _file(task, index, folder + file.path, file.length, next_gap(pieces, detail.piece_length, file))
+        _file(task, index, folder + file.name, file.length, next_gap(pieces, detail.piece_length, file))
         for index, file in enumerate(_selected_files(detail), 1)
     ]

@@ -14,7 +14,6 @@ from ariacluster.domain.file_names import (
     DEFAULT_NAME,
     name_after_redirect,
     name_from_header,
-    portable,
     staging_name,
     to_file_name,
 )
@@ -40,7 +39,6 @@ from ariacluster_node.gateway.versions import (
     without_differences,
 )
 from ariacluster_node.state import retry
-from ariacluster_node.storage.safe_paths import accepts_file
 
 MIN_RECORDED_BYTES = 256 * 1024
 """A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
@@ -126,7 +124,7 @@ class Mirror:
 class RemoteFile:
     """The results are those of the first response.
 
-    `name`: in the download's folder. `final_name`: for the finished file, if the server or the disk had a say. `page`: the
+    `name`: in the download's folder. `final_name`: for the finished file, unless that is `name` and the link's. `page`: the
     title of the error page that the file seems to be. `validator`: of the first link. `change`: set once a server has replaced
     the file, after which the download can only start over; `on_change` is called then. `is_in_doubt`: the file may have been
     replaced, but the download goes on, because its checksum will tell.
@@ -287,7 +285,7 @@ class RemoteFile:
         header = response.headers.get("Content-Disposition", "")
         disposition = header and name_from_header(header.encode(errors="surrogateescape"))
         if not self._is_named:
-            await self._choose_name(mirror, response, disposition)
+            self._choose_name(mirror, response, disposition)
         seen = await self._read_version(response)
         if self._spec.listed_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
@@ -338,13 +336,9 @@ class RemoteFile:
             if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
                 await self._record.save(self._spec.key or self.name, self._versions)
 
-    async def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
+    def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
         """Name the file as a browser does, and look up the version of its partial data."""
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
-        if portable(name) != name and not await asyncio.to_thread(accepts_file, self._record.folder, name):
-            name = portable(name)
-        if self._is_named:
-            return  # another connection was faster
         if not (self._spec.key or self._spec.has_checksum) and _is_metalink(name, response):
             # The node recognizes it by this name. The requested one is for the file that it lists.
             self.name, self._is_named = METALINK_NAME, True

@@ -307,25 +307,12 @@ def _folders(data: Path, path: str) -> list[Path]:
 
 
 def finished_files(data: Path) -> tuple[StagedFile, ...]:
-    """Return the files of a complete download. Those whose names are not UTF-8 are renamed: the API can't represent them.
-
-    A file with a control file is left from an attempt with another name, unless all have one, due to `force-save` or
-    `select-file`.
-    """
+    """Return the files in `data` that are not aria2's own. Rename those that are not UTF-8, which the API can't show."""
     entries = list(list_tree(data))
     if _rename_non_utf8(entries):
         entries = list(list_tree(data))
-    paths = [entry.path[len(os.path.join(data, "")) :] for entry in entries if entry.is_file(follow_symlinks=False)]
-    controls = {path for path in paths if path.endswith(SUFFIX) and ("/" not in path or _is_control_file(data / path))}
-    paths = [path for path in paths if path not in controls and not path.startswith("[METADATA]")]
-    paths = [path for path in paths if path.partition("/")[0] + SUFFIX not in controls] or paths
-    return tuple(StagedFile(path, path) for path in paths)
-
-
-def _is_control_file(path: Path) -> bool:
-    """Return whether the file begins like a control file: a torrent may have any file with such a name."""
-    with path.open("rb") as file:
-        return file.read(5) == b"\0\1\0\0\0"  # version 1, no unknown extensions
+    paths = (entry.path[len(os.path.join(data, "")) :] for entry in entries if entry.is_file(follow_symlinks=False))
+    return tuple(StagedFile(path, path) for path in paths if not path.endswith(SUFFIX))
 
 
 def _rename_non_utf8(entries: list[os.DirEntry[str]]) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 from ariacluster.domain.errors import NotFound, Unavailable
-from ariacluster.domain.file_names import STAGING, portable, split_path
+from ariacluster.domain.file_names import STAGING, split_path
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
@@ -152,10 +152,11 @@ def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:
 
 def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
     """Return whether the folder's file system can have a file with this name and size (bytes). FAT refuses many. Blocking."""
-    signs = "".join(set(name) - set(portable(name)))
     try:
-        with tempfile.NamedTemporaryFile(prefix=signs, suffix=".aria2", dir=folder) as file:
-            file.seek(size)  # writing there would make FAT fill the whole gap
+        with tempfile.TemporaryDirectory(suffix=".aria2", dir=folder) as trial:
+            fd = os.open(os.path.join(trial, name), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC)
+            with open(fd, "wb") as file:
+                file.seek(size)  # writing there would make FAT fill the whole gap
     except OSError as error:
         return error.errno not in (errno.EINVAL, errno.EFBIG, errno.ENOENT, errno.EILSEQ) or not folder.is_dir()
     return not 0 <= resource.getrlimit(resource.RLIMIT_FSIZE)[0] < size

@@ -62,7 +62,7 @@ class LiveDetails:
             pieces=detail.pieces,
             files=[
                 LiveFile(
-                    path=folder + file.path,
+                    path=folder + file.name,
                     length=file.length,
                     completed=file.completed,
                     selected=file.selected,

@@ -9,6 +9,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
+from ariacluster.domain.file_names import staging_name
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Document, Task
@@ -159,7 +160,7 @@ class Aria2State:
             document=document,
             linked_document=linked_document,
             folder=folder,
-            out=out or spec.out,
+            out=spec.out if not out or out == staging_name(spec.out or "") else out,
             options={**spec.options, **retry.connection_options(task)},
             in_order=copy_placement.is_followed(spec),
             headers=spec.headers,

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from tests.integration.files import steps
 from tests.support import nodes
+from tests.support.folders import files_in
 from tests.support.nodes import Cluster
 from tests.support.processes import until
 from tests.support.servers import origin, torrent
@@ -88,3 +90,38 @@ async def test_stored_metalink_is_fetched_again(cluster: Cluster, cause: str) ->
         task = await finish_on_other_node(cluster, task_id)
         assert cluster.path(task).read_bytes() == web.body(FILE)
         assert web.served[FILE] > 0
+
+
+@pytest.mark.parametrize("source", ["link", "magnet"])
+async def test_torrent_with_odd_names_is_handed_off(cluster: Cluster, tmp_path: Path, source: str) -> None:
+    name = f"Part 2: Why {source}?"
+    files = {"README": os.urandom(SIZE), "readme": b"other", "a?.aria2": b"no control file", "[METADATA]a": b"a file"}
+    (tmp_path / name).mkdir()
+    for path, content in files.items():
+        await asyncio.to_thread((tmp_path / name / path).write_bytes, content)
+    async with torrent.swarm(tmp_path / name, tmp_path / "swarm") as swarm:
+        task_id = await start_and_pause(cluster, swarm.url if source == "link" else swarm.torrent.magnet)
+        await finish_on_other_node(cluster, task_id)
+    assert await asyncio.to_thread(files_in, cluster.nodes[1].downloads / name) == files
+
+
+async def test_files_of_running_metalink_keep_their_names_and_numbers(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    async with origin.serving() as web:
+        links = {"z?": web.url(FILE), "z_": web.put("/1", b"one"), "b.aria2": web.put("/2", b"two")}
+        files = "".join(f'<file name="set/{name}"><url>{link}</url></file>' for name, link in links.items())
+        url = web.put("/set.meta4", f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'.encode())
+        task = await steps.add(node, url, node=node.name, options={"max-download-limit": "20K"})
+        path = f"/tasks/{task['id']}"
+
+        async def listed(part: str = "files") -> list[str]:
+            return [file["path"] for file in (await node.get(f"{path}/{part}"))[1]["files"]]
+
+        async def has_small_file() -> bool:
+            return await steps.read(node, f"{path}/files/3") == (200, b"one")
+
+        await until(has_small_file, "a file of the running Metalink can be read", timeout=30)
+        assert await listed() == await listed("live") == ["set/b.aria2", "set/z?", "set/z_"]
+        await steps.ask(node, "PATCH", path, {"options": {"max-download-limit": None}})
+        await steps.completed(node, task)
+        assert await listed() == ["set/b.aria2", "set/z?", "set/z_"]

@@ -86,7 +86,8 @@ class FakeDownloader:
         download = self._downloads.get(gid)
         if download is None or download.status != "active":
             return None
-        files = (DetailFile(self.jobs[gid].out or "file", download.total, download.completed, True),)
+        name = self.jobs[gid].out or "file"
+        files = (DetailFile(name, name, download.total, download.completed, True),)
         servers = tuple((url, download.speed) for url in self.jobs[gid].urls)
         pieces = ("f" * (PIECES // 4 * download.completed // max(1, download.total))).ljust(PIECES // 4, "0")
         return Detail(

@@ -22,7 +22,7 @@ from ariacluster.messages import to_text
 from ariacluster_node.aria2 import process as process_module
 from ariacluster_node.aria2.binary import locate
 from ariacluster_node.aria2.command_line import Aria2Flags
-from ariacluster_node.aria2.document_file import DocumentFile, file_of
+from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
 from ariacluster_node.aria2.process import SupervisorTimings
@@ -479,7 +479,7 @@ async def test_uploaded_metalink_is_one_download(path: str, tmp_path: Path, orig
     """aria2 gives its files GIDs of their own."""
     slow = [(f"{n}.bin", origin.url(f"/bytes/900000/{n}", rate=100_000)) for n in range(3)]
     metalink(origin, *slow)
-    document = DocumentFile(kind="metalink", data=origin.body("/list.meta4"))
+    document = file_of("metalink", origin.body("/list.meta4"), {})
     job = Job(gid=A, urls=(), folder=folder, document=document)
     async with running(tmp_path / "data", path, slots=2) as downloader:
         await add(downloader, job)

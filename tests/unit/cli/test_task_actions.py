@@ -158,7 +158,7 @@ async def test_show_prints_pieces_of_a_running_task(
     [one] = await site.put("downloading")
     detail = Detail(
         piece_length=1_048_576, piece_count=10, pieces="f0c0", seeders=3,
-        files=(DetailFile("d/a.iso", 80, 40, selected=True), DetailFile("d/no", 9, 0, selected=False)),
+        files=(DetailFile("d/a_.iso", "d/a.iso", 80, 40, selected=True), DetailFile("d/no", "d/no", 9, 0, selected=False)),
         servers=(("http://slow", 10), ("http://fast", 5_000_000)),
     )  # fmt: skip
     monkeypatch.setattr(site.leader().downloader, "detail", AsyncMock(return_value=detail))

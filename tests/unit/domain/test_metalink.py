@@ -5,8 +5,7 @@ import tracemalloc
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink, with_links
-from ariacluster_node.aria2.document_file import file_of
+from ariacluster.domain.metalink import MAX_ELEMENTS, V3, V4, MetalinkFile, read_metalink, rewrite
 
 HASH = "ab" * 32
 
@@ -115,9 +114,9 @@ def test_dangerous_declarations_are_refused(declared: str) -> None:
 
 def test_aria2_gets_no_dtd() -> None:
     declared = b'?><!DOCTYPE metalink SYSTEM "file:///etc/passwd" [<!ENTITY host "http://a.example">]>'
-    document = file_of("metalink", v4('<file name="a"><url>&host;/a</url></file>').replace(b"?>", declared), {})
-    assert b"DOCTYPE" not in document.data
-    assert b">http://a.example/a<" in document.data
+    data = rewrite(v4('<file name="a"><url>&host;/a</url></file>').replace(b"?>", declared), ["a"], lambda _: {})
+    assert b"DOCTYPE" not in data
+    assert b">http://a.example/a<" in data
 
 
 def with_dtd(declarations: str, elements: str) -> bytes:
@@ -176,7 +175,7 @@ def test_name_that_no_system_can_open_is_refused() -> None:
 def test_each_file_gets_its_own_links(template: str) -> None:
     start, file, end = template.replace("]", "[").split("[")
     data = (start + file.replace("NAME", "x") + file.replace("NAME", "y") + end).encode()
-    changed = with_links(data, lambda one: {"http://a/?b&c": f"http://{one.name}/", "http://a/t": "http://t/"})
+    changed = rewrite(data, ["v", "w"], lambda one: {"http://a/?b&c": f"http://{one.name}/", "http://a/t": "http://t/"})
     assert [(one.name, one.urls, one.documents) for one in read_metalink(changed).files] == [
-        (name, (f"http://{name}/", "ftp://a/"), ("http://t/",)) for name in "xy"
+        (name, (f"http://{name}/", "ftp://a/"), ("http://t/",)) for name in "vw"
     ]

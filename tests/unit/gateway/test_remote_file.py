@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from ariacluster_node.gateway import remote_file
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec, RemoteFile
@@ -51,12 +50,8 @@ async def test_range_is_compared_with_the_first_response(
     assert found == code
 
 
-@pytest.mark.parametrize(("accepts", "name"), [(True, "a: b?.mkv"), (False, "a_ b_.mkv")])
-async def test_name_that_the_disk_refuses_is_replaced(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, accepts: bool, name: str
-) -> None:
-    monkeypatch.setattr(remote_file, "accepts_file", lambda *_: accepts)
+async def test_file_is_staged_under_a_name_that_every_disk_accepts(network: Network, tmp_path: Path) -> None:
     headers = {"Content-Disposition": 'attachment; filename="a: b?.mkv"'}
     async with scripted(lambda asked: file(asked, BODY, headers)) as server:
         remote = await opened(network, f"{server.url}/get", tmp_path)
-    assert remote.name == remote.final_name == name
+    assert (remote.name, remote.final_name) == ("a_ b_.mkv", "a: b?.mkv")

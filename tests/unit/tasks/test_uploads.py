@@ -9,7 +9,7 @@ import pytest
 from ariacluster.domain.errors import Duplicate, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_TEXT
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
-from ariacluster_node.aria2.document_file import GZIP, DocumentFile
+from ariacluster_node.aria2.document_file import GZIP, file_of
 from ariacluster_node.state.commands import Assign, Remove, Start
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.tasks import uploads
@@ -226,7 +226,7 @@ async def test_aria2_gets_document(site: FakeSite, node: SiteNode) -> None:
         await site.commit(Assign(task.id, 2, node.me.id, "why"))
         await until(lambda: task.id in node.downloader.jobs)
     job = node.downloader.jobs[task.id]
-    assert (job.urls, job.document) == ((), DocumentFile(kind="torrent", data=TORRENT))
+    assert (job.urls, job.document) == ((), file_of("torrent", TORRENT, {}))
     assert await node.documents.read(digest(TORRENT)) == TORRENT
     with pytest.raises(NotFound):
         await node.documents.read("0" * 64)

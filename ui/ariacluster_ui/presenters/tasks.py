@@ -147,7 +147,7 @@ def live_row(live: LiveResource) -> dict[str, Any]:
             [host_port(peer.address, peer.port), peer.seeder, peer.speed, peer.upload_speed] for peer in live.peers
         ],
         "trackers": live.trackers,
-        "selectable": 1 < len(live.files) < MAX_LIVE_FILES,
+        "selectable": 1 < len(live.files) < MAX_LIVE_FILES and live.files[0].number > 0,
         "seeders": live.seeders,
         "up": live.upload_speed,
         "uploaded": live.uploaded,
@@ -158,7 +158,7 @@ def live_row(live: LiveResource) -> dict[str, Any]:
 def with_selection(files: Sequence[LiveFile], task: TaskResource) -> list[LiveFile]:
     """Return the files as the task selects them now."""
     selected = selected_numbers(task.options, max((file.number for file in files), default=0))
-    return [replace(file, selected=file.number in selected) for file in files]
+    return [replace(file, selected=not file.number or file.number in selected) for file in files]
 
 
 def piece_cells(pieces: str, count: int) -> str:

@@ -1,0 +1,83 @@
+"""The files of a download: their paths in the staging folder, and their own names.
+
+A running download has the same files as the finished one, so their numbers never change.
+"""
+
+import os
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ariacluster.domain.file_names import logical_paths, portable_name, staging_name
+from ariacluster.domain.file_selection import selected_numbers
+from ariacluster_node.aria2.document_file import DocumentFile
+from ariacluster_node.aria2.download_options import Aria2Job
+from ariacluster_node.aria2.interface import DetailFile
+from ariacluster_node.storage.interface import StagedFile
+from ariacluster_node.storage.partial_downloads import finished_files
+from ariacluster_node.storage.safe_paths import accepts_file
+
+
+def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
+    """Rename the folder of a torrent if the disk of `destination` refuses it. Blocking.
+
+    aria2 then fails to write the control file and carries on, so another node can't resume this download.
+    """
+    names = document.folder.split("/")[:-1]
+    if all(portable_name(name) == name or accepts_file(destination, name) for name in names):
+        return document
+    folder = "".join(f"{portable_name(name)}/" for name in names)
+    files = tuple(StagedFile(folder + path.removeprefix(document.folder), name) for path, name in document.files)
+    moved = frozenset(range(1, len(files) + 1))
+    return replace(document, folder=folder, files=files, moved=moved, has_control_file=False)
+
+
+def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> tuple[StagedFile, ...]:
+    """Return the files of a complete download. Blocking.
+
+    `members`: the paths that aria2 has selected of a Metalink. `plain`: what the gateway knows of a job without a document.
+    """
+    document, folder = job.document, os.path.join(job.folder, "")
+    if document and job.is_metalink:
+        listed = _metalink_files(document, members)
+        return tuple(file for file in listed if file.path in members or os.path.isfile(folder + file.path))
+    if document and document.files:
+        numbers = sorted(selected_numbers(job.options, len(document.files)))
+        return tuple(document.files[number - 1] for number in numbers if number not in document.padding)
+    if plain and os.path.isfile(folder + plain.path):
+        paths = [plain.path]
+    else:  # aria2 has chosen the names: for FTP, or for a torrent that only aria2 can parse
+        paths = [file.path for file in finished_files(job.folder)]
+    names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
+    return tuple(map(StagedFile, paths, logical_paths(names)))
+
+
+def running_files(
+    job: Aria2Job, active: Sequence[DetailFile], members: Mapping[str, DetailFile], plain: StagedFile | None
+) -> tuple[DetailFile, ...]:
+    """Return the files of a running download. `active`: those to which its pieces belong. `members`: all of a Metalink."""
+    document = job.document
+    if document and job.is_metalink:
+        known = {**members, **{file.path: file for file in active}}
+        unwritten = DetailFile("", "", 0, 0, selected=True, available=0)
+        return tuple(
+            replace(known.get(path, unwritten), path=path, name=name, number=0)
+            for path, name in _metalink_files(document, members)
+        )
+    if document and document.files:
+        return tuple(replace(file, name=document.files[file.number - 1].name) for file in active)
+    names = {staging_name(name): name for name in (job.out or "", plain.name if plain else "")}
+    return tuple(replace(file, name=names.get(file.path, file.path)) for file in active)
+
+
+def _metalink_files(document: DocumentFile, members: Collection[str]) -> list[StagedFile]:
+    """Return the selected files and their signatures, sorted by name.
+
+    Equal names are numbered only now, because variants for several languages or systems often share one.
+    """
+    chosen = [file for file in document.files if file.path in members]
+    signed = (file for file in chosen if file.path in document.signed and f"{file.path}.sig" not in members)
+    chosen = [*chosen, *(StagedFile(f"{path}.sig", f"{name}.sig") for path, name in signed)]
+    named = map(StagedFile, (file.path for file in chosen), logical_paths(file.name for file in chosen))
+    return sorted(named, key=lambda file: file.name.split("/"))
