@@ -2,22 +2,28 @@
 
 import asyncio
 import os
+import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
 
 from tests.support.folders import files_in
-from tests.support.nodes import Node
+from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
+from tests.support.servers.origin import Origin
 
 SHARED_NODES = [pytest.mark.integration, pytest.mark.timeout(180), pytest.mark.asyncio(loop_scope="module")]
 """The marks of a module that uses the fixtures of this folder."""
 
 PATIENCE_S = 60
+
+SMALL, LARGE = 100_000, 9_000_000
+"""File sizes in bytes. A small download is hashed when it is published; a large one afterwards, in several blocks."""
 
 
 async def ask(node: Node, method: str, path: str, body: Any = None) -> Any:
@@ -66,6 +72,66 @@ async def stored_on(task: Any, *nodes: Node) -> Any:
     """Return the task once its files can be read on exactly these nodes."""
     names = {node.name for node in nodes}
     return await task_when(nodes[0], task, lambda found: holders(found) == names, f"the files are on {sorted(names)}")
+
+
+async def copy(task: Any, source: Node, target: Node) -> None:
+    """Copy the files from the only node that has them, and wait until they are there."""
+    await ask(source, "POST", f"/tasks/{task['id']}/copy", {"node": target.name})
+    await stored_on(task, source, target)
+    await stored_on(task, target, source)
+
+
+async def verify(node: Node, task: Any) -> Any:
+    """Return the task once all its copies are checked."""
+    await ask(node, "POST", f"/tasks/{task['id']}/verify")
+
+    def is_checked(found: Any) -> bool:
+        return not any(place["verifying"] for place in (*found["locations"], *found["damaged"]))
+
+    return await task_when(node, task, is_checked, "all copies are checked")
+
+
+async def share(node: Node, task: Any, file: int = 1) -> str:
+    """Return the path of a share link. File 0 is the archive."""
+    link = await ask(node, "POST", f"/tasks/{task['id']}/share", {"file": file})
+    return urlsplit(str(link["url"])).path
+
+
+async def delete(node: Node, task: Any) -> None:
+    await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
+
+
+async def gone(*paths: Path) -> None:
+    await until(lambda: not any(map(os.path.lexists, paths)), f"{paths} are deleted", timeout=PATIENCE_S)
+
+
+async def catch_up(node: Node, web: Origin) -> None:
+    """Download a file and delete it. By then the node has done what it was told before, so a file that is there stays."""
+    task = await download(node, web.url(f"/bytes/1/{secrets.token_hex(8)}"))
+    await delete(node, task)
+    await gone(node.downloads / task["name"])
+
+
+async def restart(cluster: Cluster, *nodes: Node) -> None:
+    """Start stopped nodes, and wait until the cluster has them back."""
+    for node in nodes:
+        await node.start("--no-mdns")
+    await cluster.whole()
+
+
+@asynccontextmanager
+async def guest(cluster: Cluster, downloads: Path | None = None) -> AsyncIterator[Node]:
+    """Let a further node join, and remove it at the end. `downloads`: its download folder, if not a new one."""
+    host = cluster.nodes[0]
+    node = Node(f"guest-{secrets.token_hex(2)}", host.data.parents[1], host.cluster)
+    node.downloads = downloads or node.downloads
+    await node.start("--no-mdns", "--join", host.address)
+    try:
+        await node.ready()
+        yield node
+    finally:
+        await node.stop()
+        await host.call("DELETE", f"/nodes/{node.name}?force=true")
 
 
 async def read(node: Node, path: str, **headers: str) -> tuple[int, bytes]:
