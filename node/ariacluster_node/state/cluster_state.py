@@ -288,7 +288,7 @@ class ClusterState:
         for name, value in zip(VALUES, mark.values, strict=True):
             setattr(self, name, value)
         for task_id in self._new_removed_ids[mark.removed_ids_count :]:
-            del self.removed_ids[task_id]
+            self.removed_ids.pop(task_id, None)
         changed = self.changes[mark.changes :]
         del self.changes[mark.changes :], self.notes[mark.notes :], self._new_removed_ids[mark.removed_ids_count :]
         if not changed:
