@@ -4,7 +4,6 @@ from ariacluster_node.state.commands import Assign, Command, Complete, Move, Out
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
-    DeleteFiles,
     DeleteStaging,
     RemoveDownload,
     ReportFailed,
@@ -31,8 +30,6 @@ def describe_action(action: Action) -> str:
     match action:
         case AddDownload(task, fresh):
             return f"adds {task.id} (attempt {task.attempt}{', from scratch' if fresh else ''})"
-        case DeleteFiles(task_id):
-            return f"deletes the files of {task_id}"
         case DeleteStaging(task_id):
             return f"discards the folder of {task_id}"
         case RemoveDownload(task_id) | StopTransfer(task_id):

@@ -11,20 +11,36 @@ from hypothesis import strategies as st
 
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
-from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import (
+    Copy,
+    CopyJob,
+    CopyState,
+    FailureKind,
+    FileEntry,
+    Priority,
+    Result,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+)
 from ariacluster_node.gateway.errors import status_error
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
+    CancelCopy,
     Command,
     Complete,
     CompleteEarlier,
     Drain,
+    DropCopy,
     Edit,
     Fail,
+    FinishDelivery,
     HandoffDone,
     ImportMember,
+    LoseFiles,
     MarkLost,
     Move,
     Pause,
@@ -35,9 +51,11 @@ from ariacluster_node.state.commands import (
     ReleaseVote,
     Relink,
     Remove,
+    ReportCopy,
     Resume,
     Retry,
     SetFileInfo,
+    SetFolder,
     SetNodeLimits,
     SetQueuePosition,
     Start,
@@ -45,8 +63,11 @@ from ariacluster_node.state.commands import (
     Undrain,
     Unregister,
     UpdateSettings,
+    Verify,
+    WantCopy,
     Withdraw,
 )
+from ariacluster_node.state.file_locations import copy_hash
 
 TASKS = ("t0", "t1", "t2")
 NODES = ("a", "b", "c", "d")
@@ -58,6 +79,10 @@ SPECS = (
     TaskSpec(urls=("https://User@Three/f?q=1", "ftp://[2001:db8::1]/f"), options={"split": "3"}, headers=("A: b",)),
     TaskSpec(urls=("http://one:80/g",), options={"max-connection-per-server": "2"}, not_before=START + 50_000),
     TaskSpec(urls=("magnet:?dn=x&xt=urn:btih:" + 20 * "aB",), not_before=7),
+    TaskSpec(urls=("http://one/f",), deliver_to="b"),
+    TaskSpec(urls=("http://one/f",), deliver_to="name-c", copies=2),
+    TaskSpec(urls=("http://one/f",), deliver_to="all"),
+    TaskSpec(urls=("http://one/f",), copies="all"),
     *(
         TaskSpec(urls=urls, priority=priority, tags=tags, prefer_tags=prefer, node=node, max_attempts=tries)
         for (urls, priority, tags, prefer, node, tries) in (
@@ -84,7 +109,7 @@ MEMBERS = tuple(
 )  # fmt: skip
 
 RESULTS = (
-    Result(total_bytes=7, file_count=1, files=(FileEntry("out/file", 7),)),
+    Result(total_bytes=7, file_count=1, files=(FileEntry("out/file", 7),), manifest="m"),
     Result(total_bytes=2**63 - 1, file_count=5000),
 )
 
@@ -177,17 +202,19 @@ VERBS = 60 * ("next",) + (
         "register",
     ),
     *("withdraw", "unregister", "introduce", "miss", "resign", "drain", "undrain", "tune", "configure", "elect"),
+    *("want", "unwant", "report", "arrive", "drop", "finish", "lose", "verify", "redirect", "mount"),
 )
 
 NEXT: dict[TaskState | None, tuple[str, ...]] = {
     None: ("submit",),
     TaskState.PENDING: ("assign", "assign", "edit", "reorder"),
     TaskState.QUEUED: ("start", "start", "took", "move"),
-    TaskState.DOWNLOADING: ("fail", "throttle", "release", "withdraw", "move", "move", "complete", "edit"),
+    TaskState.DOWNLOADING: ("fail", "throttle", "release", "withdraw", "move", "move", "complete", "complete", "edit"),
+    TaskState.DELIVERING: ("want", "want", "arrive", "arrive", "arrive", "report", "lose", "redirect", "cancel"),
     TaskState.PAUSED: ("resume",),
     TaskState.FAILED: ("retry", "relink"),
     TaskState.CANCELED: ("retry",),
-    TaskState.COMPLETED: ("remove",),
+    TaskState.COMPLETED: ("remove", "want", "arrive", "report", "drop", "redirect"),
 }
 """The commands that `next` expands to in each state, so that random histories reach late states."""
 
@@ -303,7 +330,45 @@ def command(intent: Intent, state: ClusterState) -> Command:
             return Withdraw(task, attempt, "It lacks a tag.", intent.time)
         case "relink":
             return Relink(task, intent.links, ("C: d",) if intent.only else None)
-    return about_members(action, intent) or about_task(action, task)
+    return about_members(action, intent) or about_copies(action, intent, row) or about_task(action, task)
+
+
+def about_copies(action: str, intent: Intent, row: Task | None) -> Command | None:
+    """Prefer the copy that the command is meant for: one with a job, or a surplus one."""
+    copies = row.copies if row else ()
+    meant = (copy for copy in copies if (copy.surplus if action == "drop" else copy.job) and not intent.offset)
+    copy = next(meant, None) or (row and row.copy_in(intent.node)) or Copy(folder=intent.node)
+    spec = row.spec if row else intent.spec
+    match action:
+        case "want" if row and row.delivery_due and not intent.offset:
+            return WantCopy(
+                intent.task, intent.node if spec.deliver_to == "all" else str(spec.deliver_to)[-1], CopyJob.DELIVERY
+            )
+        case "want":
+            return WantCopy(
+                intent.task, intent.node, CopyJob(intent.way % 4), copies[0].folder if copies and intent.only else ""
+            )
+        case "unwant":
+            return CancelCopy(intent.task, copy.folder, CopyJob(intent.way % 4))
+        case "report" | "arrive":
+            return ReportCopy(
+                task=intent.task,
+                folder=copy.folder,
+                manifest=((row and row.result) or intent.result).manifest,
+                expected=copy_hash(row.copy_in(copy.folder) if row else None) + intent.offset,
+                state=CopyState.STORED if action == "arrive" else list(CopyState)[intent.way // 12],
+                lost_files=(1,),
+                error="Full." if action == "report" and intent.only else "",
+                arrived=action == "arrive",
+                verified=intent.fetch,
+            )
+        case "drop":
+            kept = (other.folder for other in copies if other is not copy or intent.way % 7 == 0)
+            return DropCopy(intent.task, copy.folder, tuple(kept))
+        case "redirect":
+            new = msgspec.structs.replace(spec, deliver_to=intent.spec.deliver_to, copies=intent.spec.copies)
+            return Edit(intent.task, new, spec_hash(spec))
+    return None
 
 
 def edited(intent: Intent, row: Task | None) -> Edit:
@@ -333,6 +398,8 @@ def about_members(action: str, intent: Intent) -> Command | None:
             return Undrain(intent.node)
         case "tune":
             return SetNodeLimits(intent.node, intent.limits)
+        case "mount":
+            return SetFolder(intent.node, "a" if intent.fetch else "", intent.only)
         case "elect":
             return RecordLeader(intent.node, intent.way)
         case "configure":
@@ -341,11 +408,14 @@ def about_members(action: str, intent: Intent) -> Command | None:
 
 
 def about_task(action: str, task: str) -> Command:
-    plain: dict[str, type[Pause | Resume | Retry | Cancel | Remove]] = {
+    plain: dict[str, type[Pause | Resume | Retry | Cancel | Remove | Verify | FinishDelivery | LoseFiles]] = {
         "pause": Pause,
         "resume": Resume,
         "retry": Retry,
         "cancel": Cancel,
         "remove": Remove,
+        "verify": Verify,
+        "finish": FinishDelivery,
+        "lose": LoseFiles,
     }
     return plain[action](task)

@@ -17,7 +17,6 @@ from ariacluster_node.state.retry import NO_CONNECTION
 from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
-    DeleteFiles,
     DeleteStaging,
     PublishFiles,
     RemoveDownload,
@@ -147,8 +146,6 @@ def step(action: Action, node: NodeModel, emptied: Collection[str] = ()) -> str:
             again = fresh and (there or task.id in emptied)
             how = "from scratch" if again else "resuming" if there else "new"
             return f"add {task.id} to aria2, {how}"
-        case DeleteFiles(task_id):
-            return f"delete the files of {task_id}"
         case RemoveDownload(gid):
             return f"drop {gid} from aria2"
         case StartTransfer(task):

@@ -19,11 +19,13 @@ from ariacluster.domain.task import name_of
 from ariacluster_node import main, node, wiring
 from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
-from ariacluster_node.files import copy_placement, copy_transfers
+from ariacluster_node.files import copy_placement
+from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.storage.finished_downloads import FinishedDownloads
 from ariacluster_node.storage.publisher import Publisher
-from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle
 from ariacluster_node.worker import completion, handoff, reconcile
 from ariacluster_node.worker.plan_execution import ActionRunner
@@ -37,12 +39,12 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
     "split": (gateway_jobs, "addresses_to_split", lambda job, *_: job.gid),
     "verify": (linked_documents, "_check", lambda job, _: job.gid),
-    "flush": (Publisher, "sync", lambda _self, request: request.task_id),
-    "rename": (Publisher, "_prepare", lambda _self, item, _: item.id),
-    "transfer": (handoff._Transfer, "_fetch_listing", lambda self: self._task.id),
-    "copy": (copy_transfers.FileReceiver, "_task", lambda self: self._source),
-    "place": (copy_placement, "copy_spec", lambda task, _: task.id),
-    "delete": (LocalDownloadStorage, "_delete_files", lambda _self, task_id: task_id),
+    "flush": (FinishedDownloads, "sync", lambda _self, request: request.task_id),
+    "rename": (Publisher, "_run", lambda _self, manifest, _: manifest.task),
+    "transfer": (handoff.HandoffTarget, "_hand_off", lambda _self, task: task.id),
+    "copy": (CopyWork, "fetch", lambda _self, task, _: task.id),
+    "place": (copy_placement, "plan", lambda task, *_: task.id),
+    "delete": (CopyKeeper, "_delete", lambda _self, task_id, _: task_id),
 }
 """Work besides the actions: where it is done, and how to get the task's id from the arguments."""
 
@@ -88,7 +90,7 @@ def _break_service(name: str, kind: Any) -> None:
 
 def _remember_names(original: Any, replica: Replica, *args: Any) -> None:
     original(replica, *args)
-    _names.update((task.id, name_of(task)) for task in replica.state.tasks.values() if not task.spec.copy_of)
+    _names.update((task.id, name_of(task)) for task in replica.state.tasks.values())
 
 
 def _plan_named_action(original: Any, me: str, tasks: Any, *args: Any, **options: Any) -> list[reconcile.Action]:

@@ -126,7 +126,7 @@ def junk() -> list[bytes]:
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         b"GET /%00 HTTP/1.1\r\nHost: n\r\n\r\n",
         b"GET /tasks?cursor=%ff%fe&q=%00 HTTP/1.1\r\nHost: n\r\n\r\n",
-        b"GET /peers/partials/..%2f..%2fetc/data HTTP/1.1\r\nHost: n\r\n\r\n",
+        b"GET /peers/files/..%2f..%2fetc/1 HTTP/1.1\r\nHost: n\r\n\r\n",
     ]
 
 

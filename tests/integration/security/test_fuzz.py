@@ -133,7 +133,7 @@ async def test_malformed_peer_requests_cause_no_internal_error(node: Node) -> No
         ("POST", routes.PEER_NODES, lambda: msgspec.json.encode(with_odd_field(info, chance))),
         ("POST", routes.PEER_NODES, lambda: mutated(msgspec.json.encode(info), chance)),
         ("PUT", routes.PEER_DOCUMENT.format(digest="a" * 64), lambda: chance.randbytes(100)),
-        ("GET", f"{routes.PEER_PARTIAL.format(id='a' * 16)}?attempt=%ff", lambda: b""),
+        ("GET", f"{routes.PEER_LISTING.format(id='a' * 16)}?kind=partial&version=%ff", lambda: b""),
     ]
     headers = await _as_member(node)
     async with aiohttp.ClientSession(f"http://{node.address}", headers=headers) as session:

@@ -16,6 +16,7 @@ from nicegui import __version__ as nicegui_version
 from yarl import URL
 
 from ariacluster.protocol import routes
+from ariacluster_node.cluster.peer_client import FilesKind
 from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui import assets
 from tests.integration.downloads.test_files import fetch
@@ -183,20 +184,14 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     failed = await internal_errors(node.port, requests)
 
     token = peer_token(bytes.fromhex((await admitted(node)).key), site.holder.address)
-    requests = [*odd_requests("PUT", routes.PEER_DOCUMENT, [], good)]
-    for path in (
-        routes.PEER_PARTIAL,
-        routes.PEER_PARTIAL_DATA,
-        routes.PEER_FILE,
-        routes.PEER_FILE_DIGEST,
-        routes.PEER_DOCUMENT,
-    ):
-        requests += odd_requests(
-            "GET",
-            f"{path}?attempt={{index}}&offset={{offset}}&length={{length}}",
-            ["path"],
-            good | {"offset": "0", "length": "1"},
-        )
+    requests = [
+        request for method in ("PUT", "GET") for request in odd_requests(method, routes.PEER_DOCUMENT, [], good)
+    ]
+    query = "kind={kind}&version={version}&folder={name}&offset={offset}&length={length}&first={offset}"
+    for kind in FilesKind:
+        for path in (routes.PEER_LISTING, routes.PEER_DATA, routes.PEER_DIGESTS):
+            fields = {"kind": kind, "version": "1", "offset": "0", "length": "1"}
+            requests += odd_requests("GET", f"{path}?{query}", [], good | fields)
     failed += await internal_errors(site.holder.port, requests, **{routes.PEER_KEY: token.encode()})
     assert not failed, "\n".join(failed)
 

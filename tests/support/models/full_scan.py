@@ -5,8 +5,8 @@ from collections import Counter
 
 from sortedcontainers import SortedDict
 
-from ariacluster.domain.task import ASSIGNED, MAX_FAILURES, Task, TaskSpec, TaskState
-from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState
+from ariacluster.domain.task import ASSIGNED, DOWNLOADED, MAX_FAILURES, CopyState, Task, TaskSpec, TaskState
+from ariacluster_node.state.cluster_state import DROP_BATCH, ClusterState, is_watched
 from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.queue import Requirements, queue_key, requirements_of
 from ariacluster_node.state.state_machine import MAX_REMEMBERED_PROPOSALS
@@ -26,13 +26,7 @@ def check(state: ClusterState) -> None:
     for task_state in TaskState:
         expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
         assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"
-    with_files = [row for row in rows.values() if row.state in (TaskState.DOWNLOADING, TaskState.COMPLETED)]
-    delivered = [row.id for row in with_files if row.spec.deliver_to or row.spec.copies]
-    moved = {task_id: node for node, task_ids in state._moved_from.items() for task_id in task_ids}
-    assert moved == {row.id: row.delete_on for row in rows.values() if row.delete_on}
-    assert sorted(state.deliveries) == sorted(delivered)
-    copied = {row.spec.copy_of.task for row in rows.values() if row.spec.copy_of}
-    assert state._copies.keys() == copied
+    assert state.watched.keys() == {row.id for row in rows.values() if is_watched(row)}
     _check_assigned(state)
     _check_connections(state)
     _check_queue(state)
@@ -105,6 +99,7 @@ def derived(state: ClusterState) -> dict[str, object]:
     return {
         "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
         "order": dict(state.order),
+        "watched": sorted(state.watched),
         "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
         "idle": {node: dict(found) for node, found in state._idle.items()},
         "expected": dict(state._expected),
@@ -165,7 +160,12 @@ def _check_queue(state: ClusterState) -> None:
 def _check_row(row: Task) -> None:
     assert row.attempt >= 0
     assert (row.node is None) == (row.attempt == 0), "the node is that of the last attempt"
-    assert (row.result is not None) == (row.state is TaskState.COMPLETED)
+    assert (row.result is not None) == (row.state in DOWNLOADED or row.delivery_due)
+    assert row.delivery_due or row.state is not TaskState.DELIVERING
+    assert not row.delivery_due or (row.spec.deliver_to and row.state in (*DOWNLOADED, TaskState.CANCELED))
+    assert len({copy.folder for copy in row.copies}) == len(row.copies), "one copy per folder"
+    assert all(copy.job or copy.state is not CopyState.WANTED for copy in row.copies), "a copy has files or a job"
+    assert row.result or all(copy.state is CopyState.WANTED for copy in row.copies), "files before the download ended"
     assert row.not_before == 0 or row.state is TaskState.PENDING
     assert len(row.failures) <= MAX_FAILURES
     assert all(failure.attempt <= row.attempt for failure in row.failures)
@@ -174,6 +174,6 @@ def _check_row(row: Task) -> None:
     assert row.data_node is None or row.attempt > 0, "data of a task that was never assigned"
     if row.state is TaskState.DOWNLOADING:
         assert row.data_node == row.node, "the downloading node has the data"
-    if row.state in (TaskState.COMPLETED, TaskState.CANCELED):
+    if row.state in (*DOWNLOADED, TaskState.CANCELED):
         assert row.data_node is None, "no bytes are kept for it"
     assert row.holder is None or (row.state in ASSIGNED and row.holder == row.data_node != row.node)

@@ -1,7 +1,7 @@
 """Invariants of a cluster state (`check`) and of each of its transitions (`Witness`).
 
 This is an independent model of each command's effect on tasks, members, settings and origin holds. It is compared with
-the real state after each proposal.
+the real state after each proposal. `copy_rules` has the part about finished files.
 """
 
 from collections import Counter
@@ -13,6 +13,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     ASSIGNED,
+    DOWNLOADED,
     FINAL,
     NO_DATA,
     TRANSITIONS,
@@ -31,6 +32,7 @@ from ariacluster_node.state.commands import (
     Command,
     Complete,
     CompleteEarlier,
+    CopyCommand,
     Drain,
     Edit,
     Fail,
@@ -52,6 +54,7 @@ from ariacluster_node.state.commands import (
     Resume,
     Retry,
     SetFileInfo,
+    SetFolder,
     SetNodeLimits,
     SetQueuePosition,
     Start,
@@ -66,6 +69,7 @@ from ariacluster_node.state.failure_commands import MAX_HOLD_MS
 from ariacluster_node.state.origin_servers import Hold
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.credential_detection import with_links
+from tests.support.models import copy_rules
 from tests.support.models.full_scan import DAY_MS, check, derived, fetched, servers
 
 __all__ = ["Witness", "check", "derived", "servers"]
@@ -150,8 +154,19 @@ class Witness:
                 assert outcome is None
                 self._policy = command.settings
                 continue
-            assert isinstance(command, TaskCommand), "the others have tests of their own"
+            assert isinstance(command, TaskCommand | CopyCommand), "the others have tests of their own"
             row = rows.get(command.task)
+            if isinstance(command, CopyCommand) or (row and copy_rules.affects_only_files(command, row, self._members)):
+                assert _code(outcome) == copy_rules.expected_refusal(command, row, self._members), (command, row)
+                if row and outcome is None and copy_rules.makes_change(command, row, self._members):
+                    before_task, after = next(changes)
+                    assert before_task == row and after is not None
+                    assert (
+                        row.state is after.state or (row.state, after.state) in EDGES or after.state is TaskState.FAILED
+                    )
+                    self._worth_telling.update(copy_rules.judge(command, row, after, self._members))
+                    rows[row.id] = after
+                continue
             code = expected_refusal(command, row, self._members, self._removed, rows)
             assert _code(outcome) == code, (command, row, outcome)
             if code is not None or self._is_no_change(command, row, proposal.at):
@@ -182,7 +197,8 @@ class Witness:
         assert kept[len(kept) - len(known) :] == list(known)
         counted = Counter[tuple[str, str]]()
         for entry in known:
-            counted[entry.kind.value, entry.node if entry.task else ""] += entry.count if entry.task else 0
+            node = entry.node if entry.task and entry.kind.value != "task_copied" else ""
+            counted[entry.kind.value, node] += entry.count if entry.task else 0
             assert entry.count == 1 or (entry.count > 3 and entry.task)
         assert +counted == self._worth_telling
         others = [entry.kind.value for entry in known if not entry.task]
@@ -209,6 +225,7 @@ class Witness:
                     new,
                     joined_at=known.joined_at,
                     lost_since=known.lost_since,
+                    folder_away=known.folder_away,
                     drain_until=known.drain_until,
                     limits=known.limits,
                 )
@@ -250,7 +267,7 @@ class Witness:
         assert isinstance(command, Assign | Move) or after.attempt == before.attempt, "attempts only count assignments"
         if (
             isinstance(command, Retry)
-            and before.state is TaskState.COMPLETED
+            and before.state in DOWNLOADED
             and not any(member.may_run(before.spec.node, ()) for member in self._members.values())
         ):
             before = msgspec.structs.replace(before, spec=msgspec.structs.replace(before.spec, node=None))
@@ -258,6 +275,9 @@ class Witness:
             self._judge_edit(command, before, after, at)
         elif isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
             _judge_end(command, before, after, at)
+        elif isinstance(command, Complete | CompleteEarlier):
+            files = copy_rules.judge_download(before, after, self._members)
+            assert after == msgspec.structs.replace(before, **_expected(command, before, at) | files), command
         else:
             assert after == msgspec.structs.replace(before, **_expected(command, before, at)), command
         if isinstance(command, Fail) and command.kind is FailureKind.THROTTLED:
@@ -364,6 +384,8 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
             word = "released" if command.only_if_idle else "lost"
         case SetFileInfo() | HandoffDone() | SetQueuePosition():
             return None
+        case Complete() | CompleteEarlier() if after and after.state is TaskState.DELIVERING:
+            return None
         case Start() if before and before.state is D:
             return None  # only the size is new
         case _:
@@ -382,6 +404,8 @@ def _noted(command: MemberCommand, member: Member) -> Member:
             return msgspec.structs.replace(member, drain_until=command.until)
         case Undrain():
             return msgspec.structs.replace(member, drain_until=None)
+        case SetFolder():
+            return msgspec.structs.replace(member, folder_marker=command.marker, folder_away=command.away)
         case SetNodeLimits():
             return msgspec.structs.replace(member, limits=command.limits)
     raise AssertionError(command)
@@ -444,8 +468,9 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
             return {"state": TaskState.PAUSED, "reason": "", "not_before": 0, "updated_at": at}
         case Resume():
             return {"state": P, "not_before": due, "updated_at": at}
-        case Retry() if row.state is TaskState.COMPLETED:
-            return {"state": P, "result": None, "source": "", "validator": "", **restarts}
+        case Retry() if row.state in DOWNLOADED:
+            files = {"result": None, "copies": (), "delivery_due": False}
+            return {"state": P, "source": "", "validator": "", **files, **restarts}
         case Retry():
             return {"state": P, **restarts}
         case Relink():
@@ -502,8 +527,12 @@ def _makes_redundant(row: Task, spec: TaskSpec, members: Any) -> bool:
     """Return whether a new task for the same file adds nothing to this one."""
     if row.state is not TaskState.COMPLETED:
         return row.state not in FINAL
-    same_nodes = (row.spec.node, row.spec.tags) == (spec.node, spec.tags)
-    return row.node in members and (same_nodes or members[row.node].may_run(spec.node, spec.tags.items()))
+    holders = copy_rules.holders(row, members)
+    if (row.spec.node, row.spec.tags, row.spec.deliver_to) == (spec.node, spec.tags, spec.deliver_to):
+        return bool(holders)
+    if spec.deliver_to:
+        return bool(copy_rules.named(spec, holders))
+    return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
 
 
 def expected_refusal(
@@ -515,6 +544,8 @@ def expected_refusal(
             return "task_removed"
         case Submit() if row is not None:
             return "task_exists" if row.spec != command.spec else None
+        case Submit() if command.spec.deliver_to and not copy_rules.named(command.spec, members.values()):
+            return "invalid_input"
         case Submit():
             wanted = fetched(command.spec)
             others = (fetched(r.spec) for r in rows.values() if _makes_redundant(r, command.spec, members))
@@ -537,13 +568,10 @@ def expected_refusal(
         case Release(only_if_idle=True) if working and command.attempt == row.attempt:
             return None if row.state is Q else "invalid_transition"
         case Complete():  # counts even if the attempt has ended
-            ended = row.node is None or row.state in (TaskState.COMPLETED, TaskState.CANCELED)
+            ended = row.node is None or row.state in (*DOWNLOADED, TaskState.CANCELED)
             return "stale_attempt" if ended or command.attempt != row.attempt else None
         case CompleteEarlier():  # counts unless the task requires another node
-            if command.attempt not in range(1, row.attempt + 1) or row.state in (
-                TaskState.COMPLETED,
-                TaskState.CANCELED,
-            ):
+            if command.attempt not in range(1, row.attempt + 1) or row.state in (*DOWNLOADED, TaskState.CANCELED):
                 return "stale_attempt"
             member, spec = members.get(command.node), row.spec
             fits = member and spec.node in (None, member.id, member.name) and spec.tags.items() <= member.tags.items()
@@ -555,19 +583,16 @@ def expected_refusal(
         case Resume():
             allowed = row.state is TaskState.PAUSED
         case Retry():
-            files_are_gone = row.state is TaskState.COMPLETED and row.node not in members
-            allowed = row.state in {TaskState.FAILED, TaskState.CANCELED} or files_are_gone
+            allowed = row.state in {TaskState.FAILED, TaskState.CANCELED, *DOWNLOADED}
         case Relink():
             allowed = unfinished or row.state in {TaskState.PAUSED, TaskState.FAILED}
         case Edit() if row.state not in FINAL and row.spec != command.spec:
             stale = command.expected_hash != spec_hash(row.spec) or command.spec.urls != row.spec.urls
             return "conflict" if stale else None
-        case Edit() if row.state is TaskState.COMPLETED:
-            allowed = row.spec == command.spec
         case Edit() | SetQueuePosition():
-            allowed = row.state not in FINAL
+            allowed = row.state not in FINAL and row.result is None
         case Cancel():
-            allowed = unfinished or row.state is TaskState.PAUSED
+            allowed = unfinished or row.state in (TaskState.PAUSED, TaskState.DELIVERING)
         case Remove() | SetFileInfo():
             allowed = True
     return None if allowed else "invalid_transition"

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain.task import TaskSpec
 from ariacluster_node.gateway import origin_probe, resolver
@@ -67,7 +68,9 @@ async def test_size_is_that_of_the_download(origins: HttpOriginProbe, headers: d
         assert await origins.probe(spec(server.url)) == found
 
 
-@pytest.mark.parametrize(("target", "found"), [("/file", FOUND), ("/a.torrent", None), ("ftp://origin/x", None)])
+@pytest.mark.parametrize(
+    ("target", "found"), [("/file", replace(FOUND, name="file")), ("/a.torrent", None), ("ftp://origin/x", None)]
+)
 async def test_redirect_is_followed_to_a_file(origins: HttpOriginProbe, target: str, found: Probe | None) -> None:
     async with scripted(lambda asked: redirect(target) if asked.path == "/" else file(asked, BODY)) as server:
         assert await origins.probe(spec(server.url)) == found
@@ -118,7 +121,9 @@ async def test_concurrent_probes_are_limited_per_server(origins: HttpOriginProbe
         return Response(200, {"ETag": '"1"'}, BODY)
 
     async with scripted(answer) as server:
-        assert await asyncio.gather(*(origins.probe(spec(f"{server.url}/{n}")) for n in range(20))) == [FOUND] * 20
+        assert await asyncio.gather(*(origins.probe(spec(f"{server.url}/{n}")) for n in range(20))) == [
+            replace(FOUND, name=str(n)) for n in range(20)
+        ]
     assert most <= 4
 
 

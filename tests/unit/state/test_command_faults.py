@@ -12,16 +12,18 @@ from ariacluster import domain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FailureKind, FileEntry, Result, Task, TaskSpec, spec_hash
+from ariacluster.domain.task import Copy, CopyJob, CopyState, FailureKind, FileEntry, Result, Task, TaskSpec, spec_hash
 from ariacluster_node.state import cluster_state, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
+    CancelCopy,
     Command,
     Complete,
     CompleteEarlier,
     Drain,
+    DropCopy,
     Edit,
     Fail,
     HandoffDone,
@@ -39,14 +41,19 @@ from ariacluster_node.state.commands import (
     Release,
     Relink,
     Remove,
+    ReportCopy,
     Resume,
     SetFileInfo,
+    SetFolder,
     SetNodeLimits,
     Start,
     Submit,
     Unregister,
     UpdateSettings,
+    Verify,
+    WantCopy,
 )
+from ariacluster_node.state.file_locations import copy_hash
 from ariacluster_node.state.history import History
 from ariacluster_node.state.state_machine import FAULT, ApplyResult, apply
 from tests.support.models.invariants import check, derived
@@ -59,6 +66,7 @@ ANN, BOB = (
 ONE = TaskSpec(urls=("http://one/f", "HTTP://me:x@two:81/f"), tags={"a": "b"})
 TWO = TaskSpec(urls=("magnet:?xt=urn:btih:" + 40 * "a",))
 WHOLE = Result(total_bytes=7, file_count=1, files=(FileEntry("f", 7),))
+WANTED = Copy(folder="b", state=CopyState.WANTED, job=CopyJob.DELIVERY, changed_at=4700)
 
 LOG: tuple[Command, ...] = (
     Register(ANN), Register(BOB), RecordLeader("a", 3), SetNodeLimits("a", NodeLimits(slots=3)), Drain("b", 9),
@@ -73,7 +81,11 @@ LOG: tuple[Command, ...] = (
     CompleteEarlier("t", 5, "b", WHOLE), Pause("u"), Resume("u"), Cancel("u"), Remove("u"), ImportRemovals(("v", "x",
     "u")), RecordMerge("c"), ImportCluster("d", ClusterSettings(min_free=1), 5), RecordIncident(Kind.NODE_HEALTHY, "a"),
     ImportTask(Task(id="y", spec=TWO, seq=1, created_at=1, updated_at=1)), ImportTask(Task(id="t", spec=ONE, seq=1, attempt=9,
-    created_at=1, updated_at=1)), Unregister("b"),
+    created_at=1, updated_at=1)), SetFolder("a", "a", False),
+    Submit("z", TaskSpec(urls=("http://one/z",), deliver_to="bob")), Assign("z", 1, "a", ""), Complete("z", 1, WHOLE),
+    WantCopy("z", "c", CopyJob.USER), CancelCopy("z", "c", CopyJob.USER), WantCopy("z", "b", CopyJob.DELIVERY),
+    ReportCopy(task="z", folder="b", manifest="", expected=copy_hash(WANTED), state=CopyState.STORED, arrived=True),
+    Verify("z"), DropCopy("z", "a", ("b",)), Remove("z", data=True), Unregister("b"),
 )  # fmt: skip
 
 

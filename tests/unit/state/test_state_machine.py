@@ -8,21 +8,32 @@ import pytest
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import MAX_FAILURES, FailureKind, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import (
+    MAX_FAILURES,
+    CopyJob,
+    CopyState,
+    FailureKind,
+    Result,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+)
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
+    CancelCopy,
     Command,
     Complete,
     CompleteEarlier,
     Drain,
-    DropLocation,
+    DropCopy,
     Edit,
     Fail,
-    FilesDeleted,
+    FinishDelivery,
     HandoffDone,
     ImportCluster,
     ImportHistory,
@@ -30,6 +41,7 @@ from ariacluster_node.state.commands import (
     ImportRemovals,
     ImportTask,
     ImportUsage,
+    LoseFiles,
     MarkLost,
     MarkNotified,
     MergeInto,
@@ -46,11 +58,13 @@ from ariacluster_node.state.commands import (
     ReleaseVote,
     Relink,
     Remove,
+    ReportCopy,
     Resume,
     Retry,
     RevokeLinks,
     RewindDeadlines,
     SetFileInfo,
+    SetFolder,
     SetNodeLimits,
     SetQueuePosition,
     Start,
@@ -60,6 +74,8 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
     UseOrigin,
     UseSpare,
+    Verify,
+    WantCopy,
     Withdraw,
 )
 from ariacluster_node.state.merge_rules import export_commands
@@ -98,6 +114,11 @@ WAYS: dict[TaskState, tuple[Command, ...]] = {
     TaskState.PENDING: (),
     TaskState.QUEUED: (GIVEN,),
     TaskState.DOWNLOADING: (GIVEN, Start("t", 1)),
+    TaskState.DELIVERING: (
+        Edit("t", msgspec.structs.replace(SPEC, deliver_to="bob"), spec_hash(SPEC)),
+        GIVEN,
+        Complete("t", 1, RESULT),
+    ),
     TaskState.PAUSED: (GIVEN, Start("t", 1), Pause("t")),
     TaskState.COMPLETED: (GIVEN, Complete("t", 1, RESULT)),
     TaskState.FAILED: (GIVEN, PERMANENT),
@@ -130,7 +151,7 @@ STALE = "stale_attempt"
         (Retry("t"), P, {TaskState.FAILED, TaskState.CANCELED}, ILLEGAL),
         (Relink("t", ("http://two/f",)), P, {P, Q, D, TaskState.PAUSED, TaskState.FAILED}, ILLEGAL),
         (SetQueuePosition("t", 5), None, {P, Q, D, TaskState.PAUSED}, ILLEGAL),
-        (Cancel("t"), TaskState.CANCELED, {P, Q, D, TaskState.PAUSED}, ILLEGAL),
+        (Cancel("t"), TaskState.CANCELED, {P, Q, D, TaskState.DELIVERING, TaskState.PAUSED}, ILLEGAL),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Command) else "",
 )
@@ -207,7 +228,7 @@ def test_refusal_lists_the_valid_actions() -> None:
     assert (outcome.code, to_text(outcome.detail)) == (ILLEGAL, "Task t is pending; resume requires paused.")
     [outcome] = Played(*WAYS[TaskState.COMPLETED]).commit(Cancel("t")).outcomes
     assert isinstance(outcome, Refusal)
-    assert to_text(outcome.detail).endswith("cancel requires pending, queued, downloading or paused.")
+    assert to_text(outcome.detail).endswith("cancel requires pending, queued, downloading, delivering or paused.")
 
 
 def test_commands_of_a_proposal_apply_in_order_and_independently() -> None:
@@ -265,30 +286,18 @@ def test_removed_id_cannot_be_reused() -> None:
     assert apply(again, Proposal(id="later", at=1, node="a", commands=(Submit("t", SPEC),))).outcomes == (outcome,)
 
 
-def test_deletion_of_files_is_remembered_until_it_is_done() -> None:
-    played = Played(GIVEN, Complete("t", 1, RESULT), Remove("t", data=True), Submit("u", SPEC), Remove("u", data=True))
+def test_tombstone_survives_snapshot_and_merge() -> None:
+    played = Played(GIVEN, Complete("t", 1, RESULT), Remove("t", data=True), Submit("u", SPEC), Remove("u"))
     again = restore(parts(take(played.state)))
     merged = ClusterState()
     apply(merged, Proposal(id="merge", at=1, node="b", commands=tuple(export_commands(played.state, "c1"))))
     for state in (played.state, again, merged):
-        assert list(state.deletions_on("a")) == ["t"]
-        for number in (1, 2):
-            apply(
-                state,
-                Proposal(
-                    id=f"done {number}",
-                    at=2,
-                    node="a",
-                    commands=(FilesDeleted("t"),),
-                ),
-            )
-            assert not list(state.deletions_on("a"))
-        assert list(state.removed_ids) == ["t", "u"]
+        assert state.removed_ids == {"t": True, "u": False}
 
 
 def test_removed_ids_expire_eventually() -> None:
     played = Played(Remove("t"))
-    played.state.removed_ids.update(dict.fromkeys(map(str, range(MAX_REMOVED_IDS + DROP_BATCH - 2)), ""))
+    played.state.removed_ids.update(dict.fromkeys(map(str, range(MAX_REMOVED_IDS + DROP_BATCH - 2)), False))
     played.commit(Submit("u", SPEC), Remove("u"))
     assert played.commit(Submit("t", SPEC)).outcomes == (None,)
 
@@ -364,8 +373,10 @@ EVERY = [
     Submit("u", SPEC), SetFileInfo("t", 7), GIVEN, Move("t", 2, "a", ""), HandoffDone("t", 1), Start("t", 1), Pause("t"),
     Complete("t", 1, RESULT), FAIL, Release("t", 1, "Gone."), Resume("t"), Retry("t"), Relink("t", ()), Edit("t", SPEC, 0),
     Cancel("t"), Withdraw("t", 1, "No tag."), CompleteEarlier("t", 1, "a", RESULT),
-    SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), FilesDeleted("t"),
-    DropLocation("t", "t"), UseOrigin("t", 1, ""),
+    SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), UseOrigin("t", 1, ""),
+    Verify("t"), WantCopy("t", "a", CopyJob.USER), CancelCopy("t", "a", CopyJob.USER), DropCopy("t", "a", ("b",)),
+    ReportCopy(task="t", folder="a", manifest="", expected=0, state=CopyState.STORED), FinishDelivery("t"), LoseFiles("t"),
+    SetFolder("a", "f", False),
     Register(ANN), Unregister("a"), ImportMember(BOB), MarkLost("a", 5), ReleaseVote("a"), Drain("a", 5),
     Undrain("a"),
     RecordLeader("a", 7), SetNodeLimits("a", NodeLimits(slots=1)), UpdateSettings(ClusterSettings(min_free=5)),

@@ -73,7 +73,7 @@ async def test_dry_run_of_delete_says_what_it_frees(site: FakeSite, node: SiteNo
     known = await node.services.bulk_actions.run_action(request)
     assert (known.done_count, known.freed_bytes, len(node.replica.state.tasks)) == (2, 700, len(IDS))
     await node.services.bulk_actions.run_action(msgspec.structs.replace(request, dry_run=False))
-    assert list(node.replica.state.deletions_on(node.me.id)) == IDS[:1]
+    assert node.replica.state.removed_ids == dict.fromkeys(IDS[:2], True)
 
 
 async def test_refusals_have_reasons(node: SiteNode) -> None:

@@ -16,22 +16,19 @@ from ariacluster_node.worker.usage_meter import billing_month
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 
-async def download(
-    node: SiteNode, *progress: int, spec: TaskSpec = SPEC, resumes: bool = False, source: str = ""
-) -> None:
-    node.usage.start(Task(id="t", spec=spec, source=source, seq=1, created_at=0, updated_at=0), resumes=resumes)
+async def download(node: SiteNode, *progress: int, spec: TaskSpec = SPEC, resumes: bool = False) -> None:
+    node.usage.start(Task(id="t", spec=spec, seq=1, created_at=0, updated_at=0), resumes=resumes)
     for completed in progress:
         node.usage.observe({"t": Download(gid="t", status="active", total=1000, completed=completed)})
     node.usage.observe({})
     await node.usage.record()
 
 
-async def test_partial_data_and_copies_are_not_counted() -> None:
+async def test_partial_data_is_not_counted() -> None:
     site = FakeSite()
     m, n = await site.up("mn")
     await download(m, 100, 400, spec=replace(SPEC, tags={"kind": "iso"}))
     await download(n, 0, 400, 1000, resumes=True)
-    await download(m, 1000, source="other")
     [day] = n.usage.statistics().days
     assert (day.nodes, day.tags, day.uplinks) == ({"m": 400, "n": 600}, {"kind=iso": 400}, {"default": 1000})
 

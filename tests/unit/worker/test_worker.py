@@ -361,22 +361,6 @@ async def test_removed_task_leaves_no_files(site: FakeSite, word: type[Cancel | 
     assert node.status_of(A)() == state
 
 
-async def test_task_removed_with_data_leaves_no_files(site: FakeSite) -> None:
-    [node] = await site.up("a")
-    async with working(node):
-        await downloading(site, node)
-        whole(node, A)
-        await until(lambda: node.status_of(A)() == "completed")
-        assert node.storage.published
-        node.storage.refusal = "The disk is gone."
-        await site.commit(Remove(A, data=True))
-        await rounds(node)
-        assert list(node.replica.state.deletions_on(node.me.id)) == [A], "the node tries again"
-        node.storage.refusal = ""
-        await until(lambda: not node.replica.state.deletions_on(node.me.id))
-    assert not node.storage.published
-
-
 async def test_paused_task_resumes_with_its_bytes(site: FakeSite) -> None:
     [node] = await site.up("a")
     async with working(node):
