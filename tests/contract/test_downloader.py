@@ -5,7 +5,7 @@ import hashlib
 import os
 import signal
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -23,6 +23,7 @@ from ariacluster_node.aria2.process import SupervisorTimings
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.transfer import Transfer
 from tests.support.fakes.downloader import FakeDownloader
 from tests.support.processes import until
 from tests.support.servers.origin import Origin, serving
@@ -404,13 +405,23 @@ async def test_limits_set_while_aria2c_is_down_are_kept(bench: Bench) -> None:
     assert await active(bench) == {A}
 
 
+@pytest.fixture
+def storages(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[LocalDownloadStorage]]:
+    made = [LocalDownloadStorage(tmp_path / name, NODE, tmp_path_factory.mktemp("data")) for name in ("here", "there")]
+    yield made
+    for storage in made:
+        storage.close()
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("aria2", BINARIES)
 @pytest.mark.parametrize("killed", [False, True])
-async def test_partial_download_resumes_on_another_downloader(aria2: str, tmp_path: Path, killed: bool) -> None:
+async def test_partial_download_resumes_on_another_downloader(
+    aria2: str, tmp_path: Path, storages: list[LocalDownloadStorage], killed: bool
+) -> None:
     """The origin sends little more than the missing bytes. After a kill, it also resends a second or two of unsaved data."""
     size = 24 << 20
-    here, there = LocalDownloadStorage(tmp_path / "here", NODE), LocalDownloadStorage(tmp_path / "there", NODE)
+    here, there = storages
     async with _real(aria2, tmp_path) as real, serving() as origin:
         path = f"/bytes/{size}/big.bin"
         url = origin.url(path, rate=1 << 20)
@@ -422,15 +433,10 @@ async def test_partial_download_resumes_on_another_downloader(aria2: str, tmp_pa
             await came_back(real)
         else:
             await remove(real.downloader, A)
-        partial = await here.describe_partial(A)
-        assert partial
+        source = await here.partial_source(A)
+        assert source
+        partial = await Transfer(source, await there.begin_receiving(A)).run()
         assert killed or half.completed <= partial.length
-        await there.begin_receiving(A, partial)
-        for file in partial.files:
-            for start, length in file.segments:
-                for at in range(start, start + length, 1 << 20):
-                    part = await here.read(A, file, at, min(1 << 20, start + length - at))
-                    await there.write(A, file, at, part)
         await there.finish_receiving(A, partial)
         folder = await there.open(A, discard_existing=False)
         origin.throttle(path, None)
