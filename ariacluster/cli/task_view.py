@@ -9,9 +9,9 @@ from rich.text import Text
 from ariacluster import units
 from ariacluster.cli.safe_text import plain
 from ariacluster.cli.tables_and_bars import Cell, Column, bar, format_pairs, indent_wrapped, table, task_state
-from ariacluster.domain.task import DEFAULT_PRIORITY
+from ariacluster.domain.task import DEFAULT_PRIORITY, CopyState
 from ariacluster.messages import message, to_text
-from ariacluster.protocol.resources import LiveResource, TaskResource
+from ariacluster.protocol.resources import LiveResource, LocationResource, TaskResource, TransferResource
 
 SHADES = "·░▒▓█"
 """How many of the pieces behind a cell are downloaded: from none to all."""
@@ -145,21 +145,25 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
-    has_reasons = any(task.status in ("failed", "pending") for task in tasks)
+    has_reasons = any(task.status in ("failed", "pending") or task.transfers for task in tasks)
     return table(_REASON_COLUMNS if has_reasons else _COLUMNS, [_row(task, ids[task.id], now) for task in tasks], width)
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
-    is_running = task.status == "downloading"
+    is_running, progress, speed = task.status == "downloading", task.progress, task.download_speed
+    if task.status == "delivering":
+        total = sum(one.total_bytes for one in task.transfers)
+        progress = 100 * sum(one.completed_bytes for one in task.transfers) / max(1, total)
+        is_running, speed = progress > 0, sum(one.speed for one in task.transfers)
     has_started = is_running or task.completed_bytes > 0
     return [
         Cell(shown_id, "dim"),
         task_state(task.status),
         Cell(task.name),
-        bar(task.progress / 100, BAR_WIDTH) if is_running else Cell(""),
-        Cell(units.format_percent(task.progress) if has_started and (task.total_bytes or task.progress) else ""),
+        bar(progress / 100, BAR_WIDTH) if is_running else Cell(""),
+        Cell(units.format_percent(progress) if has_started and (task.total_bytes or progress) else ""),
         Cell(units.format_size(task.total_bytes) if task.total_bytes else ""),
-        Cell(units.format_speed(task.download_speed), "cyan"),
+        Cell(units.format_speed(speed), "cyan"),
         Cell(task.worker_name or ""),
         Cell(units.format_age(task.updated_at, now), "dim"),
         Cell(reason_text(task), "red" if task.status == "failed" else "dim"),
@@ -201,17 +205,21 @@ def locations(task: TaskResource) -> list[str]:
 
 def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveResource | None = None) -> list[Text]:
     """Return all details of a task, with aria2's live data while it runs."""
-    places = locations(task)
     facts: list[tuple[str, Text]] = [("id", Text(task.id)), ("state", _state_line(task, now))]
     if task.error_message:
         facts.append(("error", Text(plain(task.error_message), style="red")))
     facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
-    if task.reason and task.reason != task.error_message:
+    if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
         label = "chosen for" if task.worker_id else "waiting for" if task.status == "pending" else "reason"
-        if task.status == "completed" and not task.is_settled:
+        if task.result and not task.is_settled:
             label = "files"
         facts.append((label, Text(plain(task.reason))))
-    facts.extend(("" if i else "saved at", Text(plain(place), style="bold")) for i, place in enumerate(places))
+    for label, values in (
+        ("saved at", [_copy_line(task, copy) for copy in task.locations]),
+        ("damaged", [_copy_line(task, copy) for copy in task.damaged]),
+        ("transfer to", [_transfer_line(transfer) for transfer in task.transfers]),
+    ):
+        facts.extend(("" if i else label, value) for i, value in enumerate(values))
     if task.worker_name:
         facts.append(("node", Text(plain(f"{task.worker_name} ({task.worker_id})"))))
     if task.data_node and task.data_node != task.worker_name:
@@ -228,7 +236,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("only on", task.node),
         ("deliver to", task.deliver_to),
         ("copies", str(task.copies or "")),
-        ("copy of", task.source),
+        ("reuses", task.source),
         ("needs tags", format_pairs(task.tags)),
         ("prefers tags", format_pairs(task.prefer_tags)),
         ("options", format_pairs(task.options)),
@@ -247,7 +255,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     if live is not None and live.running:
         lines.extend(live_details(live, width))
     lines.extend(_attempts(task, width, now))
-    if len(task.files) > 1 or not places:
+    if len(task.files) > 1 or not task.locations:
         lines.extend(_files(task, width))
     return lines
 
@@ -255,6 +263,33 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
 def _state_line(task: TaskResource, now: datetime) -> Text:
     cell = task_state(task.status)
     return Text.assemble((cell.text, cell.style), (f"  since {units.format_age(task.updated_at, now)}", "dim"))
+
+
+def _copy_line(task: TaskResource, copy: LocationResource) -> Text:
+    line = Text(plain(f"{copy.node.name}:{copy.path}"), style="bold")
+    checked = units.format_percent(100 * copy.verified_bytes / max(1, task.total_bytes))
+    notes = {
+        "offline": not copy.online and copy.state != CopyState.AWAY,
+        "disk away": copy.state == CopyState.AWAY,
+        "being deleted": copy.state == CopyState.DROPPING,
+        "deleted once enough other copies are confirmed": copy.surplus and copy.state == CopyState.STORED,
+        f"being verified, {checked}" if copy.online else "to be verified": copy.verifying,
+    }
+    if text := "; ".join(note for note, applies in notes.items() if applies):
+        line.append(f" ({text})", style="not bold")
+    return line.append(plain(f"  {copy.reason}") if copy.reason else "", style="not bold red")
+
+
+def _transfer_line(transfer: TransferResource) -> Text:
+    line = Text(plain(f"{transfer.node.name}  "))
+    if transfer.state != "running":
+        state = "failed, will be retried" if transfer.state == "failed" else transfer.state
+        text = plain(": ".join(filter(None, (state, transfer.reason))))
+        return line.append(text, style="red" if transfer.state == "failed" else "dim")
+    share = transfer.completed_bytes / max(1, transfer.total_bytes)
+    amount = units.format_progress(transfer.completed_bytes, transfer.total_bytes)
+    numbers = (units.format_percent(100 * share), amount, units.format_speed(transfer.speed))
+    return line.append_text(bar(share, BAR_WIDTH)).append(" " + "  ".join(filter(None, numbers)))
 
 
 def _progress_line(task: TaskResource) -> Text:

@@ -97,7 +97,7 @@ class Watch:
                 self._urls.extend(node_urls(self._client.url, await self._client.nodes()))
         if self._unreported:
             seen, self._unreported = self._unreported, []
-            return self._changes(seen), []
+            return self.changes(seen), []
         wanted = {task.id for task in self.unfinished}
         seen = []
         if self._everything:
@@ -118,7 +118,7 @@ class Watch:
             self.tasks[task.id] = task
             self._misses.pop(task.id, None)
             self.gone.discard(task.id)
-        return self._changes(seen), removed
+        return self.changes(seen), removed
 
     def use_next_node(self) -> None:
         if self._urls:
@@ -128,7 +128,8 @@ class Watch:
     def is_done(self, task: TaskResource) -> bool:
         return is_finished(task) or (self._everything and task.status == TaskState.PAUSED)
 
-    def _changes(self, seen: list[TaskResource]) -> list[TaskResource]:
+    def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
+        """Return those of the tasks that the view has to report."""
         changed = []
         for task in seen:
             if self._reported.get(task.id) != (current := milestone(task)):

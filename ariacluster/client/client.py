@@ -277,9 +277,11 @@ class NodeClient:
         total = int(response.total) if response.total.isdecimal() else len(tasks)
         return TaskPage(tasks, total, self._transport.next_page(response))
 
-    async def each_task(self, *, states: Iterable[str] = ()) -> AsyncIterator[TaskResource]:
-        """Yield all tasks in these states, requested page by page."""
-        page = await self.page(states=states, limit=routes.MAX_LIMIT)
+    async def each_task(
+        self, *, states: Iterable[str] = (), node: str = "", tags: Iterable[str] = (), q: str = ""
+    ) -> AsyncIterator[TaskResource]:
+        """Yield all matching tasks, requested page by page."""
+        page = await self.page(states=states, node=node, tags=tags, q=q, limit=routes.MAX_LIMIT)
         while True:
             for task in page.tasks:
                 yield task
@@ -337,7 +339,7 @@ class NodeClient:
                 yield block
 
     async def copy(self, ref: str, node: str) -> TaskResource:
-        """Copy the files of a completed task to another node, by name or id. Return the new task that does it."""
+        """Copy the files of a completed task to another node, by name or id. Its `transfers` show the progress."""
         return await self._transport.send(
             "POST", fill_path(routes.TASK_COPY, ref), MoveRequest(node=node), TaskResource, idempotent=False
         )
@@ -350,11 +352,15 @@ class NodeClient:
         """Revoke all links to files of a task; return a message for the user."""
         return await self._delete(fill_path(routes.TASK_SHARE, ref))
 
-    async def move(self, ref: str, node: str) -> TaskResource:
+    async def move(self, ref: str, node: str, *, source: str | None = None) -> TaskResource:
         """Move a task and its files, also partial ones, to another node, by name or id. Raises `Conflict` if that can't run
-        it. For a completed task, return the new task that copies the files."""
+        it. `source`: the node that finished files leave; by default, their first location."""
         return await self._transport.send(
-            "POST", fill_path(routes.TASK_MOVE, ref), MoveRequest(node=node), TaskResource, idempotent=False
+            "POST",
+            fill_path(routes.TASK_MOVE, ref),
+            MoveRequest(node=node, source=source),
+            TaskResource,
+            idempotent=False,
         )
 
     async def relink(self, ref: str, urls: Iterable[str], *, headers: Iterable[str] | None = None) -> TaskResource:

@@ -87,7 +87,8 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     `state`: `stored`; `dropping` while it is deleted; `damaged` if files are missing or changed; `away` if their disk is not
     mounted. `reason` explains the last two, and a deletion that fails. `online`: the files can be read now. `last_seen`: only
     while the node is offline. `surplus`: the files leave this node once it has proof of another copy. `verifying`: all its
-    bytes are to be checked; `verified_bytes` are done.
+    bytes are to be checked; `verified_bytes` are done. `lost_files`: the numbers of the latest files that were
+    missing or changed here, even if they are repaired now.
     """
 
     node: NamedId
@@ -100,6 +101,7 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     surplus: bool = False
     verifying: bool = False
     verified_bytes: int = 0
+    lost_files: list[int] = []
 
 
 class TransferResource(msgspec.Struct, frozen=True, kw_only=True):

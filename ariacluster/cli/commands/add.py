@@ -161,7 +161,7 @@ async def add(
         typer.Option(
             "--watch",
             "-w",
-            help="Show progress until all are finished. Ctrl-C stops watching only.",
+            help="Show progress until all are finished and delivered. Ctrl-C stops watching only.",
         ),
     ] = False,
 ) -> int:

@@ -68,8 +68,11 @@ def complete_tasks(ctx: typer.Context) -> Completions:
     """Return the tasks that allow the command."""
     if ctx.command.name in TRANSITIONS:
         states = [state.value for state in TaskState if state in TRANSITIONS[ctx.command.name].sources]
-    elif ctx.command.name in ("edit", "move", "watch"):
+        states += [TaskState.COMPLETED.value] if ctx.command.name == "move" else []
+    elif ctx.command.name in ("edit", "watch"):
         states = list(UNFINISHED_STATES)
+    elif ctx.command.name in ("copy", "verify"):
+        states = [TaskState.COMPLETED.value]
     else:
         states = []
     return _safe((task["id"], f"{task['status']}  {task['name']}") for task in CompletionSource(ctx).tasks(states))

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from ariacluster.cli.command_groups import Invocation, command, group
-from ariacluster.cli.commands import task_actions, task_files
+from ariacluster.cli.commands import task_actions, task_files, task_verify
 from ariacluster.cli.commands.completion import complete_tasks
 from ariacluster.cli.progress_view import watch_all, watch_tasks
 from ariacluster.cli.task_list_watch import watch_list
@@ -38,6 +38,7 @@ def add_to(app: typer.Typer) -> None:
     command(tasks, "show", examples=["ariacluster task show 1f2e3d4c", "ariacluster task show 1f2e3d4c -o json"])(show)
     command(tasks, "watch", examples=["ariacluster task watch", "ariacluster task watch 1f2e3d4c"])(watch)
     task_files.add_to(tasks)
+    task_verify.add_to(tasks)
     task_actions.add_to(tasks)
     command(app, "tasks", hidden=True, examples=["ariacluster tasks"])(ls)
 
@@ -120,7 +121,7 @@ async def _list_tasks(
 async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
     """Show all details of a task.
 
-    Its state and what it waits for, where its files are, the downloaded pieces, and past errors.
+    Its state and what it waits for, its copies and transfers, the downloaded pieces, and past errors.
     """
     async with invocation.client() as client:
         found = await client.task(task)
@@ -153,9 +154,10 @@ async def watch(
         ),
     ] = None,
 ) -> int:
-    """Follow tasks until they finish. Ctrl-C stops watching, not the downloads.
+    """Follow tasks until they finish, and all reachable nodes have their copies. Ctrl-C stops watching, not the downloads.
 
-    `-o ndjson` prints an object for every change of state, node or attempt; `-o json` prints the tasks at the end.
+    `-o ndjson` prints an object whenever the state, node or attempt changes, or what the files wait for;
+    `-o json` prints the tasks at the end.
     """
     async with invocation.client() as client:
         if not tasks:

@@ -84,13 +84,13 @@ ACTIONS = {
     "retry": Action(
         "retry",
         "queued again",
-        "Retry failed or canceled tasks.",
+        "Retry failed or canceled tasks. For a completed task, retry its copies, or download lost files again.",
         ["ariacluster task retry 1f2e3d4c", "ariacluster task retry --state failed --search mirror.example --yes"],
     ),
     "cancel": Action(
         "cancel",
         "canceled",
-        "Cancel tasks and delete their partial files. They stay in the list.",
+        "Cancel tasks and delete their partial files. They stay in the list. For a completed task, cancel its copy or move.",
         ["ariacluster task cancel 1f2e3d4c", "ariacluster task cancel --tag batch=7"],
     ),
     "rm": Action(
@@ -120,7 +120,8 @@ def add_to(tasks: typer.Typer) -> None:
         "ariacluster task edit 1f2e3d4c --tag place= --node any --not-before now",
     ]
     command(tasks, "edit", examples=edit_examples)(edit)
-    command(tasks, "move", examples=["ariacluster task move 1f2e3d4c --to nas"])(move)
+    move_examples = ["ariacluster task move 1f2e3d4c --to nas", "ariacluster task move 1f2e3d4c --from pi --to nas"]
+    command(tasks, "move", examples=move_examples)(move)
     command(tasks, "copy", examples=["ariacluster task copy 1f2e3d4c --to nas"])(copy)
     relink_examples = [
         "ariacluster task relink 1f2e3d4c https://example.org/new-link",
@@ -289,12 +290,25 @@ async def move(
     invocation: Invocation,
     tasks: TaskArguments,
     to: TargetOption,
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="NODE",
+            help="The node that finished files leave. Default: their first location.",
+            autocompletion=complete_nodes,
+        ),
+    ] = None,
 ) -> int:
     """Move tasks to another node, with their partial or finished files.
 
-    An unfinished download continues there. Finished files are copied over the LAN, and then deleted on the first node.
+    An unfinished download continues there. Finished files are copied over the LAN, and deleted once they have arrived intact.
+    `task watch` follows the transfer.
     """
-    return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.move(ref, to), {"node": "--to"})
+    arguments = {"node": "--to", "from": "--from"}
+    return await _for_each(
+        invocation, ids_of(tasks), lambda client, ref: client.move(ref, to, source=source), arguments
+    )
 
 
 async def copy(
@@ -302,7 +316,10 @@ async def copy(
     tasks: TaskArguments,
     to: TargetOption,
 ) -> int:
-    """Copy the files of completed tasks to another node, over the LAN. Until it is done, the copy is a task of its own."""
+    """Copy the files of completed tasks to another node, over the LAN.
+
+    If the node has them already, it replaces those that are missing or changed. `task watch` follows the transfer.
+    """
     return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.copy(ref, to), {"node": "--to"})
 
 

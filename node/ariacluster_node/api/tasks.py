@@ -163,7 +163,7 @@ async def bulk(request: web.Request) -> web.Response:
     list[resources.TaskResource],
     parameters=(
         Parameter("state", f"Only tasks in these states: {', '.join(TaskState)}.", COMMA_LIST),
-        Parameter("node", "Only tasks assigned to this node: its id or name.", TEXT),
+        Parameter("node", "Only tasks that run on this node, or whose files went there: its id or name.", TEXT),
         Parameter("tag", "Only tasks with this tag: `KEY=VALUE` or `KEY`.", COMMA_LIST),
         Parameter(
             "q", "Only tasks with all these words in their name or links, in any order; case doesn't matter.", TEXT
@@ -323,8 +323,17 @@ async def trust(request: web.Request) -> web.Response:
     return json_response(await services.task_actions.trust(request.match_info["id"], body))
 
 
+SUMMARIES = {
+    "retry": "Retry a task, its delivery or its copies; download lost files again",
+    "cancel": "Cancel a task, or the copy or move of a completed one",
+    "verify": "Check all copies of a task's files against their digests",
+}
+
 for action in paths.TASK_ACTIONS:
-    path, summary = paths.TASK_ACTION.replace("{action}", action), f"{action.capitalize()} a task"
+    path, summary = (
+        paths.TASK_ACTION.replace("{action}", action),
+        SUMMARIES.get(action, f"{action.capitalize()} a task"),
+    )
     routes.operations.append(Operation("post", path, summary, resources.TaskResource, errors=(InvalidTransition,)))
 
 

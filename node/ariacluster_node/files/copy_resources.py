@@ -54,8 +54,8 @@ class CopyResources:
             "delivering": task.state is TaskState.DELIVERING
             or (bool(locations) and any(one.reachable for one in transfers)),
         }
-        if locations and all(place.node.id != task.node or place.surplus for place in locations):
-            fields |= {"worker_id": locations[0].node.id, "worker_name": locations[0].node.name}
+        if (best := locations or damaged) and all(place.node.id != task.node or place.surplus for place in best):
+            fields |= {"worker_id": best[0].node.id, "worker_name": best[0].node.name}
         return unavailable or self._reason(task, transfers) if task.result else "", fields
 
     def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
@@ -65,6 +65,8 @@ class CopyResources:
         files = task.files_in(copy)
         depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
         tops = {"/".join(file.path.split("/")[:depth]) for file in files}
+        if len(files) == 1:
+            tops = {files[0].path}
         progress = self._progress(task, self._folders[copy.folder].keeper(task))
         return LocationResource(
             node=NamedId(member.id, member.name),
@@ -75,6 +77,7 @@ class CopyResources:
             reason=to_text(reason),
             reason_code=reason,
             surplus=copy.surplus,
+            lost_files=list(copy.lost_files),
             verifying=copy.verify,
             verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
         )

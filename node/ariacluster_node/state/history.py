@@ -32,7 +32,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     `task` and `name`: the task, or the first of `count` tasks. `node` and `node_name`: id and name of the node.
     `requested_by`: the client that asked for it, empty if the cluster acted by itself. `detail`: depends on the kind: a
-    reason, the changed fields, a term or a cluster id. `seqs`: `Task.seq` of all `count` tasks if there are several, packed.
+    reason, the changed fields, `deliver_to`, a term or a cluster id. `seqs`: `Task.seq` of all `count` tasks if there are
+    several, packed.
     """
 
     seq: int
@@ -54,9 +55,10 @@ class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def about(self, task: Task) -> "Entry":
         """Return a shared entry as that of one of its tasks, unless it has a reason: that may only apply to the first."""
-        if self.detail and self.kind not in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED):
+        detail = self.detail if self.kind is Kind.TASK_COMPLETED else ""
+        if self.detail != detail and self.kind not in (Kind.TASK_ASSIGNED, Kind.TASK_MOVED):
             return self
-        return msgspec.structs.replace(self, task=task.id, name=_short_name(task), count=1, detail="", seqs=b"")
+        return msgspec.structs.replace(self, task=task.id, name=_short_name(task), count=1, detail=detail, seqs=b"")
 
 
 def _pack(task: Task) -> bytes:

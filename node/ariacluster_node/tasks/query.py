@@ -83,13 +83,24 @@ class FileSelector(NamedTuple):
         )
 
 
+class NodeSelector(NamedTuple):
+    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there."""
+
+    id: str
+    folder: str
+
+    def fits(self, task: Task) -> bool:
+        if task.result is None or not task.copies or any(copy.original and not copy.surplus for copy in task.copies):
+            return task.node == self.id
+        return task.copies[0].folder == self.folder
+
+
 class TaskSelector(NamedTuple):
-    """Conditions that a task must all meet. `node` is an id, `q` has case-folded words; a tag with the value None matches any
-    value."""
+    """Conditions that a task must all meet. `q` has case-folded words; a tag with the value None matches any value."""
 
     ids: frozenset[str] = frozenset()
     states: frozenset[TaskState] = frozenset()
-    node: str | None = None
+    node: NodeSelector | None = None
     tags: frozenset[tuple[str, str | None]] = frozenset()
     q: str = ""
     files: FileSelector | None = None
@@ -107,7 +118,7 @@ class TaskSelector(NamedTuple):
         """Return whether the task meets all conditions except `q`."""
         return (
             (not self.states or task.state in self.states)
-            and (self.node is None or task.node == self.node)
+            and (self.node is None or self.node.fits(task))
             and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
             and (self.files is None or self.files.fits(task))
             and (not self.ids or task.id in self.ids)
@@ -159,10 +170,11 @@ class TaskQuery:
 
     def parse_filter(self, request: TaskFilter) -> TaskSelector:
         """Parse a filter. Raises `InvalidInput` for unknown values."""
+        member = self._node_actions.find(request.node) if request.node is not None else None
         return TaskSelector(
             ids=frozenset(one.lower() for one in request.ids),
             states=frozenset(map(_parse_state, request.state)),
-            node=self._node_actions.find(request.node).id if request.node is not None else None,
+            node=NodeSelector(member.id, member.folder) if member else None,
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_parse_words(request.q),
             files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
@@ -316,7 +328,7 @@ class TaskQuery:
         if selector.states:
             tasks = [task for task in tasks if task.state in selector.states]
         if selector.node:
-            tasks = [task for task in tasks if task.node == selector.node]
+            tasks = [task for task in tasks if selector.node.fits(task)]
         return [
             task.seq for task in tasks if not (selector.tags or selector.ids or selector.files) or selector.fits(task)
         ]
@@ -549,13 +561,14 @@ class TaskIndex:
             case "status":
                 return list(chain.from_iterable(state.by_state[task_state] for task_state in TaskState))
             case "active":
-                return await self._sorted_by_value({}, list(state.by_state[TaskState.DOWNLOADING]))
+                running = [*state.by_state[TaskState.DELIVERING], *state.by_state[TaskState.DOWNLOADING]]
+                return await self._sorted_by_value({}, running)
             case "speed":
                 return await self._sorted_by_value(
                     {seq: speed for seq, (speed, _) in self._running().items() if speed}, ()
                 )
             case "progress":
-                done = list(state.by_state[TaskState.COMPLETED])
+                done = [*state.by_state[TaskState.DELIVERING], *state.by_state[TaskState.COMPLETED]]
                 return await self._sorted_by_value(
                     {seq: share for seq, (_, share) in self._running().items() if share}, done
                 )

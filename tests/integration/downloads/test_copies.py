@@ -44,7 +44,8 @@ async def test_file_is_downloaded_once_for_all_nodes(tmp_path: Path) -> None:
         task = await add(first, web.url(BIG), copies="all", checksum=f"sha-256={web.sha256(BIG)}")
 
         async def is_spreading() -> bool:
-            return [0 < one["completed_bytes"] < SIZE for one in (await first.get("/tasks"))[1]] == [True] * 3
+            [found] = (await first.get("/tasks"))[1]
+            return [0 < one["completed_bytes"] < SIZE for one in (found, *found["transfers"])] == [True] * 3
 
         await until(is_spreading, "the copies follow the download", timeout=30)
         web.throttle(BIG, None)

@@ -1,6 +1,7 @@
 """What the command line, the history and aria2 clients say about deliveries and copies."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -10,6 +11,7 @@ import aiohttp
 from tests.integration.files import steps
 from tests.support.cli import Ran, ariacluster, launch
 from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
 from tests.support.servers.origin import Origin
 
 pytestmark = steps.SHARED_NODES
@@ -105,3 +107,87 @@ async def test_add_with_watch_waits_for_all_copies(cluster: Cluster, web: Origin
 
     assert all(node.downloads.joinpath("thrice").exists() for node in cluster.nodes)
     assert (ran.code, set(ran.out.split()[-3:])) == (0, {f"{one.name}:{one.downloads}/thrice" for one in cluster.nodes})
+
+
+async def test_copy_and_move_follow_the_task_itself(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    task = await steps.download(a, web.put("/album", b"album"))
+
+    assert task["id"] in (await cli(a, "task", "copy", task["id"], "--to", b.name)).out
+    await steps.stored_on(task, a, b)
+    assert (await cli(a, "task", "move", task["id"], "--from", b.name, "--to", c.name)).code == 0
+    ran = await cli(b, "task", "watch", task["id"])
+
+    assert (ran.code, set(ran.out.split()[-3:])) == (
+        0,
+        {"album", *(f"{one.name}:{one.downloads}/album" for one in (a, c))},
+    )
+    await until(lambda: not b.downloads.joinpath("album").exists(), "the file has left", timeout=steps.PATIENCE_S)
+    ran = await cli(a, "task", "move", task["id"], "--from", b.name, "--to", c.name)
+    assert (ran.code, ran.err.splitlines()[-1]) == (1, "argument: --from")
+
+
+async def test_delivered_task_is_listed_on_its_target(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    task = await steps.download(a, web.put("/listed", b"x"), deliver_to=b.name)
+
+    listed = [task["id"] in (await cli(a, "task", "ls", "--node", node.name)).out for node in (a, b)]
+
+    assert listed == [False, True]
+
+
+def results(ran: Ran) -> tuple[int, dict[str, str]]:
+    """Return the exit code of `task verify -o json` for one task, and the result by node."""
+    [report] = json.loads(ran.out)
+    return ran.code, {copy["node"]: copy["result"] for copy in report["copies"]}
+
+
+async def test_verify_finds_changed_copy(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    task = await steps.download(a, web.put("/backup", b"a backup of everything"))
+    await steps.ask(a, "POST", f"/tasks/{task['id']}/copy", {"node": b.name})
+    await steps.stored_on(task, a, b)
+    verify = ("task", "verify", "--search", "backup")
+    assert results(await cli(c, *verify, "-o", "json")) == (0, {a.name: "intact", b.name: "intact"})
+    steps.edit(b.downloads / "backup", keep_time=True)
+
+    ran = await cli(c, "task", "verify", task["id"])
+
+    finding = f"{b.name}:{b.downloads}/backup  backup was changed on {b.name} after its download."
+    assert (ran.code, ran.out.splitlines()) == (
+        1,
+        [f"✗ {task['id']}  backup  intact on {a.name}", f"  ✗ damaged  {finding}"],
+    )
+    assert finding in (await cli(c, "task", "show", task["id"])).out
+
+
+async def test_verify_ends_when_repair_is_blocked(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    task = await steps.download(a, web.put("/photos", b"photos"), copies="all")
+    await steps.stored_on(task, a, b, c)
+    async with drained(b):
+        b.downloads.joinpath("photos").unlink()
+
+        ran = await cli(c, "task", "verify", task["id"])
+
+    assert (ran.code, ran.out.splitlines()[-1]) == (1, f"  Waiting for {b.name}: {b.name} is draining.")
+
+
+async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    both = await steps.download(a, web.put("/both", b"both"))
+    await steps.ask(a, "POST", f"/tasks/{both['id']}/copy", {"node": c.name})
+    await steps.stored_on(both, a, c)
+    alone = await steps.download(c, web.put("/alone", b"alone"))
+    await c.stop()
+    try:
+        await steps.stored_on(both, a)
+
+        assert results(await cli(b, "task", "verify", both["id"], "-o", "json")) == (
+            0,
+            {a.name: "intact", c.name: "unchecked"},
+        )
+        assert results(await cli(b, "task", "verify", alone["id"], "-o", "json")) == (1, {c.name: "unchecked"})
+    finally:
+        await c.start("--no-mdns")
+        await cluster.whole()

@@ -61,6 +61,22 @@ Headers and passwords are stored encrypted. Responses only list their names, in 
 To change a task, send the new values with `PATCH /tasks/{{id}}`; `null` removes a value (RFC 7396). The first characters of an
 id are enough if no other task has them, except in the URLs of files and archives.
 
+## Finished files
+
+A task is `delivering` until its files are on the nodes that `deliver_to` names. Only then is it `completed`, and only then does
+the history have `task_completed`, with the node that has the files.
+
+| field of a task | content |
+|---|---|
+| `locations` | the copies that have all files: node, path, and whether they can be read now; the best one first |
+| `damaged` | the copies with missing or changed files, and the `reason` |
+| `transfers` | the nodes that are to get the files: progress, or the `reason` why they wait or have failed |
+| `delivering` | whether files are on their way to a reachable node, for a delivery, a copy or a repair |
+
+`copy`, `move` and `verify` return the task at once, and the work follows. A copy or move has ended when `transfers` no
+longer lists its node, and a verification when no copy is `verifying`. Reading a file gives 409 if it was changed, 404 if it was
+moved or deleted, and 503 if its node or disk is away, unless another copy is intact.
+
 ## List tasks
 
 `sort` is one of {", ".join(f"`{sort}`" for sort in SORTS)}; put a `-` in front for descending order. `q` searches names

@@ -16,10 +16,11 @@ MEANING = {
     TaskState.PENDING: "waits for a node; the task shows why",
     TaskState.QUEUED: "assigned to a node, not started yet",
     TaskState.DOWNLOADING: "the node's aria2 is downloading it",
+    TaskState.DELIVERING: "downloaded, but not yet on the nodes that `deliver_to` names; the task shows what it waits for",
     TaskState.PAUSED: "paused by a user; the partial download is kept",
-    TaskState.COMPLETED: "all files are complete and in the download folder",
+    TaskState.COMPLETED: "all files are complete, and where you asked for them",
     TaskState.FAILED: "given up; the task shows the reason and all failed attempts",
-    TaskState.CANCELED: "canceled by a user; the partial download is deleted",
+    TaskState.CANCELED: "canceled by a user; a partial download is deleted, finished files stay",
 }
 
 
@@ -32,6 +33,8 @@ A task changes its state only by these transitions. Any other change is rejected
 """
 
 TASK_STATES_TAIL = """\
+`copies`, and a later copy or move, don't change the state of a completed task; its `transfers` show them.
+
 You can remove a task in any state. Requests for it then return `task_not_found`.
 
 `start`, `complete`, `fail` and `release` contain the number of the attempt. If it is not the current one, or if the attempt has

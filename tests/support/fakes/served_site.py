@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import socket
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 import msgspec
@@ -123,6 +123,7 @@ class ServedSite(FakeSite):
         await self.start(name)
         status = self.leader().node_status
         await until(lambda: (report := status.view(node.me.id).report) is not None and not report.problem)
+        await until(lambda: bool(self.leader().replica.state.members[node.me.id].folder_marker))
         return node
 
     async def start(self, name: str) -> None:
@@ -204,6 +205,12 @@ class ServedSite(FakeSite):
         result = Result(total_bytes=size * len(files), file_count=len(files), files=files)
         attempt, assign = self._assignment(task, node)
         await self.commit(*assign, Complete(task, attempt, result))
+
+    async def publish(self, task: str, files: Mapping[str, bytes], *, node: str = "alpha") -> None:
+        """Complete the task with files that are really in the node's folder, so that a check finds them."""
+        attempt, assign = self._assignment(task, node)
+        receipt = await self.nodes[node].publish(task, files, attempt)
+        await self.commit(*assign, Complete(task, attempt, receipt.result))
 
     async def fail(self, task: str, text: str = "Gone.", *, node: str = "alpha") -> None:
         """Fail the task without a retry."""

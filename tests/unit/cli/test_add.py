@@ -84,14 +84,16 @@ async def test_duplicate_shows_the_existing_task(site: ServedSite, api: ServedAp
 
 
 async def test_watch_follows_the_existing_task_of_a_duplicate(site: ServedSite, run: Run) -> None:
-    await site.put("completed")
+    [task] = await site.put("pending")
+    await site.publish(task, {"file-1.bin": b"x"})
     code, out, err = await run("add", "--watch", site.tasks()[0].url)
     assert (code, "completed" in out, len(site.tasks())) == (0, True, 1), err
 
 
 async def test_duplicate_of_a_completed_task_shows_where_the_file_is(site: ServedSite, run: Run) -> None:
     await site.update("alpha", download_folder="/srv/downloads")
-    await site.put("completed", urls=("http://o/x.iso",))
+    [task] = await site.put("pending", urls=("http://o/x.iso",))
+    await site.publish(task, {"x.iso": b"x"})
     ran = await run("add", "http://o/x.iso")
     assert ran.code == 1 and ran.err.endswith("The file is at alpha:/srv/downloads/x.iso\n")
 

@@ -5,7 +5,7 @@ import pytest
 
 from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, Priority, Task, TaskSpec, TaskState
 
-BY_A_PERSON = {"pause", "resume", "retry", "redownload", "relink", "cancel"}
+BY_A_PERSON = {"pause", "resume", "retry", "redeliver", "redownload", "relink", "cancel"}
 
 
 def test_every_state_is_reachable_and_can_be_left() -> None:
@@ -17,8 +17,8 @@ def test_every_state_is_reachable_and_can_be_left() -> None:
 
 def test_final_state_is_left_only_by_user_action_or_late_completion() -> None:
     leaving = {name for name, move in TRANSITIONS.items() if move.sources & FINAL}
-    assert leaving - BY_A_PERSON == {"complete"}
-    assert TRANSITIONS["complete"].sources & FINAL == {TaskState.FAILED}
+    assert leaving - BY_A_PERSON == {"complete", "deliver"}
+    assert (TRANSITIONS["complete"].sources | TRANSITIONS["deliver"].sources) & FINAL == {TaskState.FAILED}
 
 
 def test_only_assign_and_move_give_a_task_to_a_node() -> None:
@@ -28,7 +28,7 @@ def test_only_assign_and_move_give_a_task_to_a_node() -> None:
 
 def test_completed_and_canceled_tasks_can_only_be_retried() -> None:
     assert [name for name, move in TRANSITIONS.items() if TaskState.COMPLETED in move.sources] == ["redownload"]
-    assert {name for name, move in TRANSITIONS.items() if TaskState.CANCELED in move.sources} == {"retry"}
+    assert {name for name, move in TRANSITIONS.items() if TaskState.CANCELED in move.sources} == {"retry", "redeliver"}
 
 
 def test_only_restarting_transitions_keep_the_state() -> None:

@@ -1,0 +1,259 @@
+"""`task verify`: have the nodes check all bytes of finished files, and report what they find."""
+
+import time
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+import typer
+from rich.live import Live
+from rich.text import Text
+
+from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.commands.completion import complete_tasks
+from ariacluster.cli.exit_codes import ExitCode
+from ariacluster.cli.output import Output
+from ariacluster.cli.safe_text import plain
+from ariacluster.cli.tables_and_bars import bar
+from ariacluster.cli.task_options import NodeOption, SearchOption, StateOption, TagOption, filter_of, ids_of
+from ariacluster.cli.task_view import obstacles
+from ariacluster.cli.task_watch import Watch, follow
+from ariacluster.client.client import MAX_IDS, NodeClient
+from ariacluster.domain.task import CopyState
+from ariacluster.protocol.requests import TaskFilter
+from ariacluster.protocol.resources import LocationResource, TaskResource
+from ariacluster.units import format_count, format_progress, plural
+
+PIPE_INTERVAL_S = 10.0
+"""Seconds between two lines of progress if they can't be redrawn."""
+
+MARKS = {
+    "intact": ("✓", "green"),
+    "repaired": ("↻", "yellow"),
+    "damaged": ("✗", "red"),
+    "unchecked": ("?", "yellow"),
+}
+"""By result of a copy, from the best to the worst."""
+
+
+class CheckedCopy(msgspec.Struct, frozen=True):
+    """`result` is a key of `MARKS`. `reason`: what was found, or why the copy could not be checked."""
+
+    node: str
+    path: str
+    result: str
+    reason: str = ""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The result for one task. `ok`: a copy could be checked, and all that were are intact now. `reason`: what keeps the
+    task from having its files or copies."""
+
+    id: str
+    name: str
+    ok: bool
+    copies: list[CheckedCopy]
+    reason: str = ""
+
+
+def add_to(tasks: typer.Typer) -> None:
+    examples = [
+        "ariacluster task verify 1f2e3d4c",
+        "ariacluster task verify                  # all tasks that have files",
+        "ariacluster task verify --tag kind=backup -o json",
+    ]
+    command(tasks, "verify", examples=examples)(verify)
+
+
+async def verify(
+    invocation: Invocation,
+    tasks: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="ID",
+            help="Task ids, or their first digits; - reads them from stdin. Default: all tasks that have files.",
+            autocompletion=complete_tasks,
+        ),
+    ] = None,
+    state: StateOption = None,
+    node: NodeOption = None,
+    tag: TagOption = None,
+    search: SearchOption = "",
+) -> int:
+    """Check finished files against their digests, on every node that has them.
+
+    A damaged copy is repaired from another one if `--copies` of the task asks for that. Copies on nodes that are offline are
+    checked when these are back. Exits with 1 if a copy stays damaged, or if no copy of a task could be checked.
+    Ctrl-C stops watching only.
+    """
+    output, matching = invocation.output, filter_of(state, node, tag, search)
+    if tasks and matching != TaskFilter():
+        raise typer.BadParameter("Give either task ids or a filter, not both.", param_hint="ID")
+    async with invocation.client() as client:
+        before = await (_start_given(client, ids_of(tasks)) if tasks else _start_matching(client, matching))
+        verification = Verification(client, before)
+        view = VerificationView(output, verification)
+        await follow(client, verification, view)
+    if output.format == "json":
+        output.document(view.reports)
+    output.note(_summary(view.reports) if before else "No tasks with files.")
+    return ExitCode.DONE if all(report.ok for report in view.reports) else ExitCode.FAILED
+
+
+async def _start_given(client: NodeClient, refs: list[str]) -> list[TaskResource]:
+    """Start the checks, and return the tasks as they were before."""
+    tasks = {task.id: task for task in [await client.task(ref) for ref in refs]}
+    for task_id in tasks:
+        await client.run_action(task_id, "verify")
+    return list(tasks.values())
+
+
+async def _start_matching(client: NodeClient, matching: TaskFilter) -> list[TaskResource]:
+    """Like `_start_given`, for the matching tasks that have files."""
+    found = client.each_task(states=matching.state, node=matching.node or "", tags=matching.tag, q=matching.q)
+    tasks = {task.id: task async for task in found if task.locations or task.damaged}
+    ids, started = list(tasks), []
+    for start in range(0, len(ids), MAX_IDS):
+        started += (await client.bulk_action("verify", TaskFilter(ids=ids[start : start + MAX_IDS]))).done
+    return [tasks[task_id] for task_id in started]
+
+
+class Verification(Watch):
+    """Follows tasks until their reachable copies are checked, and repairs have ended or are blocked."""
+
+    def __init__(self, client: NodeClient, before: Sequence[TaskResource]) -> None:
+        super().__init__(client)
+        self._before = {task.id: task for task in before}
+        self._findings: dict[tuple[str, str], str] = {}
+        """By task and node id."""
+        self.tasks = dict(self._before)
+        for task in before:
+            self._note_findings(task)
+
+    def is_done(self, task: TaskResource) -> bool:
+        if task is self._before[task.id] or any(copy.verifying and copy.online for copy in _copies(task)):
+            return False
+        has_findings = any(self._finding(task, copy) for copy in _copies(task))
+        return not (has_findings and any(not transfer.reason for transfer in task.transfers))
+
+    def changes(self, seen: list[TaskResource]) -> list[TaskResource]:
+        for task in seen:
+            self._note_findings(task)
+        return [task for task in seen if self.is_done(task)]
+
+    def report(self, task: TaskResource) -> Report:
+        copies = [CheckedCopy(copy.node.name, copy.path, *self._result(task, copy)) for copy in _copies(task)]
+        results = {copy.result for copy in copies} - {"unchecked"}
+        reason = " ".join(obstacles(task)) if task.locations else task.reason
+        return Report(task.id, task.name, bool(results) and "damaged" not in results, copies, reason)
+
+    def progress(self) -> tuple[int, int]:
+        """Return the bytes that are checked, and all bytes."""
+        started = (task for task in self.tasks.values() if task is not self._before[task.id])
+        copies = [(copy, task.total_bytes) for task in started for copy in _copies(task) if copy.online]
+        done = sum(min(copy.verified_bytes, size) if copy.verifying else size for copy, size in copies)
+        return done, sum(size for _, size in copies)
+
+    def _result(self, task: TaskResource, copy: LocationResource) -> tuple[str, str]:
+        if copy.state == CopyState.DAMAGED:
+            return "damaged", copy.reason
+        if copy.verifying or copy.state == CopyState.AWAY:
+            return "unchecked", copy.reason or f"{copy.node.name} is offline."
+        finding = self._finding(task, copy)
+        return "repaired" if finding else "intact", finding
+
+    def _note_findings(self, task: TaskResource) -> None:
+        self._findings |= {(task.id, copy.node.id): copy.reason for copy in task.damaged}
+
+    def _finding(self, task: TaskResource, copy: LocationResource) -> str:
+        if finding := self._findings.get((task.id, copy.node.id)):
+            return finding
+        # A small file is repaired between two requests.
+        known = next((old.lost_files for old in _copies(self._before[task.id]) if old.node.id == copy.node.id), [])
+        if copy.lost_files in (known, []):
+            return ""
+        number = copy.lost_files[-1]
+        name = task.files[number - 1].path if 0 < number <= len(task.files) else f"File {number}"
+        return f"{name} replaces a file that was missing or changed."
+
+
+class VerificationView:
+    """Prints each task when it is done, and the progress of all."""
+
+    def __init__(self, output: Output, verification: Verification) -> None:
+        self.reports: list[Report] = []
+        self._output = output
+        self._verification = verification
+        self._live = Live(
+            console=output.console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
+        )
+        self._printed_at = time.monotonic()
+
+    def __enter__(self) -> None:
+        if self._output.live:
+            self._live.start()
+
+    def __exit__(self, *_: object) -> None:
+        self._live.stop()
+
+    def changed(self, task: TaskResource) -> None:
+        self._print(self._verification.report(task))
+
+    def gone(self, task: TaskResource) -> None:
+        self._print(Report(task.id, task.name, False, [], "The task was removed."))
+
+    def draw(self, watch: Watch, problem: str) -> None:
+        if not self._output.live and time.monotonic() - self._printed_at < PIPE_INTERVAL_S:
+            return
+        self._printed_at = time.monotonic()
+        done, total = self._verification.progress()
+        facts = [f"{format_count(len(self.reports))} of {plural(len(watch.tasks), 'task')} checked"]
+        facts.append(format_progress(done, total))
+        facts.append(
+            f"reconnecting… {problem}"
+            if problem
+            else next((one.reason for one in watch.unfinished if one.delivering), "")
+        )
+        text = plain("  ".join(filter(None, facts)))
+        if self._output.live:
+            line = bar(done / total if total else 0.0, 20).append(f" {text}", style="default")
+            line.truncate(self._output.width - 1)
+            self._live.update(line, refresh=True)
+        else:
+            self._output.note(text)
+
+    def _print(self, report: Report) -> None:
+        self.reports.append(report)
+        if self._output.format == "ndjson":
+            self._output.record(report)
+        elif self._output.for_people:
+            for line in report_lines(report):
+                self._output.sentence(line)
+
+
+def report_lines(report: Report) -> list[Text]:
+    """Return a line for the task with its intact copies, and one for each other copy."""
+    symbol, style = MARKS["intact" if report.ok else "damaged"]
+    intact = ", ".join(copy.node for copy in report.copies if copy.result == "intact")
+    head = Text.assemble((symbol, style), " ", (report.id, "dim"), "  ", plain(report.name))
+    lines = [head.append(plain(f"  intact on {intact}") if intact else "", style="dim")]
+    for copy in report.copies:
+        if copy.result != "intact":
+            symbol, style = MARKS[copy.result]
+            label = "not checked" if copy.result == "unchecked" else copy.result
+            lines.append(
+                Text.assemble((f"  {symbol} {label}", style), plain(f"  {copy.node}:{copy.path}  {copy.reason}"))
+            )
+    if report.reason and all(copy.reason != report.reason for copy in report.copies):
+        lines.append(Text(plain(f"  {report.reason}")))
+    return lines
+
+
+def _summary(reports: Sequence[Report]) -> str:
+    results = [copy.result for report in reports for copy in report.copies]
+    counts = ", ".join(f"{format_count(results.count(result))} {result}" for result in MARKS if result in results)
+    return f"Copies of {plural(len(reports), 'task')}: {counts or 'none'}."
+
+
+def _copies(task: TaskResource) -> list[LocationResource]:
+    return [*task.locations, *task.damaged]

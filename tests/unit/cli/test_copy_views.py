@@ -1,0 +1,85 @@
+"""How the command line shows copies and transfers, and when `task verify` is done."""
+
+from typing import Any
+
+import pytest
+
+from ariacluster.cli.commands.task_verify import Verification, report_lines
+from ariacluster.cli.task_view import locations, task_details, task_table
+from ariacluster.client.client import NodeClient
+from ariacluster.protocol.resources import FileResource, LocationResource, NamedId, TaskResource, TransferResource
+from tests.support.resources import START, completed, task
+
+
+def copy(node: str, **fields: Any) -> LocationResource:
+    return LocationResource(node=NamedId(node, node), path="/d/f", **fields)
+
+
+def transfer(node: str, state: str, **fields: Any) -> TransferResource:
+    return TransferResource(node=NamedId(node, node), state=state, total_bytes=1000, **fields)
+
+
+def stored(*places: LocationResource, **fields: Any) -> TaskResource:
+    return task(
+        1, **completed(1000) | {"locations": list(places), "files": [FileResource(path="f", length=1000)]} | fields
+    )
+
+
+@pytest.mark.parametrize(("copies", "nodes"), [(None, "b"), (1, "b"), (2, "ba"), ("all", "ba")])
+def test_surplus_copy_is_a_final_path_only_if_copies_needs_it(copies: object, nodes: str) -> None:
+    assert locations(stored(copy("b"), copy("a", surplus=True), copies=copies)) == [f"{node}:/d/f" for node in nodes]
+
+
+def test_details_list_each_copy_and_transfer() -> None:
+    shown = stored(
+        copy("a", verifying=True, verified_bytes=500),
+        copy("b", state="away", online=False, reason="Not mounted."),
+        damaged=[copy("c", state="damaged", reason="Changed.")],
+        transfers=[transfer("c", "failed", reason="Full."), transfer("d", "running", completed_bytes=400)],
+    )
+
+    text = "\n".join(line.plain for line in task_details(shown, 200, START))
+
+    for words in (
+        "saved at       a:/d/f (being verified, 50%)",
+        "b:/d/f (disk away)  Not mounted.",
+        "damaged        c:/d/f  Changed.",
+        "transfer to    c  failed, will be retried: Full.",
+        " 40%  ",
+    ):
+        assert words in text
+
+
+def test_row_of_delivering_task_has_progress_of_its_delivery() -> None:
+    shown = stored(copy("a"), status="delivering", transfers=[transfer("b", "running", completed_bytes=400)])
+
+    row = task_table([shown], 200, START, whole_ids=False)[1].plain
+
+    assert "→ delivering" in row and " 40% " in row
+
+
+def test_verification_waits_for_check_and_repair_and_remembers_finding(client: NodeClient) -> None:
+    verification = Verification(client, [stored(copy("a"), copy("b"))])
+    damaged = [copy("b", state="damaged", reason="Changed.")]
+    repaired = stored(copy("a"), copy("b"))
+
+    assert not verification.changes([stored(copy("a"), copy("b", verifying=True))])
+    assert not verification.changes([stored(copy("a"), damaged=damaged, transfers=[transfer("b", "waiting")])])
+    assert verification.changes([repaired])
+
+    report = verification.report(repaired)
+    assert (report.ok, report_lines(report)[1].plain) == (True, "  ↻ repaired  b:/d/f  Changed.")
+
+
+def test_verification_notices_repair_between_two_requests(client: NodeClient) -> None:
+    verification = Verification(client, [stored(copy("a", lost_files=[1]), copy("b"))])
+
+    report = verification.report(stored(copy("a", lost_files=[1]), copy("b", lost_files=[1])))
+
+    assert [one.result for one in report.copies] == ["intact", "repaired"]
+
+
+def test_verification_of_intact_copies_does_not_wait_for_a_transfer(client: NodeClient) -> None:
+    verification = Verification(client, [stored(copy("a"))])
+
+    assert verification.changes([stored(copy("a"), transfers=[transfer("b", "running")])])
