@@ -5,7 +5,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing, closing
 from email.utils import formatdate
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 import structlog
 from aiohttp import web
@@ -142,9 +142,8 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
         return await _stream(request, web.StreamResponse(headers=headers), archive.blocks)
 
     async def relay(node: str, is_last: bool) -> web.StreamResponse:
-        return await _relay(
-            request, node, paths.TASK_ARCHIVE.format(id=task.id), archive_name(task), inline=False, is_last=is_last
-        )
+        path = paths.TASK_ARCHIVE.format(id=task.id) + (f"?files={','.join(map(str, indexes))}" if indexes else "")
+        return await _relay(request, node, path, archive_name(task), inline=False, is_last=is_last)
 
     return await _respond(request, task, send, relay)
 
@@ -210,7 +209,7 @@ async def revoke_links(request: web.Request) -> web.Response:
     headers=("Content-Disposition", "ETag"),
 )
 async def get_shared(request: web.Request) -> web.StreamResponse:
-    check_query(request, "inline", "fresh")
+    # Unknown parameters are ignored, because messengers add their own to a link.
     await read_services(request)
     task, file = request.app[SHARE_LINKS].resolve(request.match_info["token"])
     return await (_respond_with_file(request, task, file) if file else _respond_with_archive(request, task, ()))
@@ -238,8 +237,9 @@ async def _relay(
     request: web.Request, node: str, path: str, name: str, *, inline: bool, is_last: bool
 ) -> web.StreamResponse:
     """Send the bytes of another node as the file `name`, or raise its error."""
-    query = urlencode({key: request.query[key] for key in ("files", "fresh") if key in request.query}, safe=",")
-    path, headers = f"{path}?{query}" if query else path, relayed_request_headers(request.headers)
+    if "fresh" in request.query:
+        path += f"{'&' if '?' in path else '?'}fresh={quote(request.query['fresh'])}"
+    headers = relayed_request_headers(request.headers)
     with client_limits.relay_of(request):
         async with request.app[FILES].request_file(
             node, request.method, path, headers, is_last=is_last
