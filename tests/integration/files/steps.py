@@ -3,7 +3,8 @@
 import asyncio
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable
+from base64 import b64encode
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,16 @@ async def ask(node: Node, method: str, path: str, body: Any = None) -> Any:
 async def add(node: Node, url: str, /, **fields: Any) -> Any:
     """Add a download that runs on this node."""
     return await ask(node, "POST", "/tasks", {"url": url, "node": node.name, **fields})
+
+
+async def add_metalink(node: Node, web: Origin, files: Mapping[str, bytes], /, **fields: Any) -> Any:
+    """Add a download of these files, by path, that runs on this node."""
+    entries = "".join(
+        f'<file name="{path}"><url>{web.put(f"/{secrets.token_hex(8)}", content)}</url></file>'
+        for path, content in files.items()
+    )
+    document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{entries}</metalink>'.encode()
+    return await ask(node, "POST", "/tasks", {"metalink": b64encode(document).decode(), "node": node.name, **fields})
 
 
 async def download(node: Node, url: str, /, **fields: Any) -> Any:

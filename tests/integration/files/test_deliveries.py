@@ -1,0 +1,268 @@
+"""A delivery is a part of its task: `completed` means that the files have arrived."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from aiohttp import test_utils
+from aiohttp import web as aiohttp_web
+
+from tests.integration.files.steps import (
+    PATIENCE_S,
+    SHARED_NODES,
+    add,
+    ask,
+    completed,
+    download,
+    gone,
+    holders,
+    mounted,
+    read,
+    restart,
+    stored_on,
+    task_when,
+    user_files,
+)
+from tests.support import cli
+from tests.support.folders import content_of, files_in
+from tests.support.nodes import Cluster, Node
+from tests.support.processes import until
+from tests.support.servers.origin import Origin
+
+pytestmark = SHARED_NODES
+
+MB = 1_000_000
+
+
+@asynccontextmanager
+async def changed(node: Node, path: str, **fields: tuple[Any, Any]) -> AsyncIterator[None]:
+    """Give each field its first value, and its second one at the end."""
+    await ask(node, "PATCH", path, {name: during for name, (during, _) in fields.items()})
+    try:
+        yield
+    finally:
+        await ask(node, "PATCH", path, {name: afterwards for name, (_, afterwards) in fields.items()})
+
+
+@asynccontextmanager
+async def drained(node: Node) -> AsyncIterator[None]:
+    await ask(node, "POST", f"/nodes/{node.name}/drain", {})
+    try:
+        yield
+    finally:
+        await ask(node, "POST", f"/nodes/{node.name}/undrain", {})
+
+
+@asynccontextmanager
+async def stopped(cluster: Cluster, node: Node) -> AsyncIterator[None]:
+    await node.stop()
+    try:
+        yield
+    finally:
+        await restart(cluster, node)
+
+
+async def delivering(node: Node, task: Any) -> Any:
+    """Return the task once its download has ended. It must wait for its delivery then."""
+    task = await task_when(node, task, lambda found: found["result"], "the download has ended")
+    assert task["status"] == "delivering"
+    return task
+
+
+async def rpc(node: Node, method: str, *params: Any) -> Any:
+    request = {"jsonrpc": "2.0", "id": 1, "method": f"aria2.{method}", "params": params}
+    return (await ask(node, "POST", "/jsonrpc", request))["result"]
+
+
+async def test_importer_finds_the_file_when_aria2_says_complete(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    url = web.url(f"/bytes/{MB}/episode.mkv")
+
+    async def is_complete() -> bool:
+        return bool((await rpc(c, "tellStatus", gid))["status"] == "complete")
+
+    async with (
+        changed(a, "/settings", deliver_to=(b.name, None)),
+        changed(a, f"/nodes/{a.name}", upload_limit=(MB, 0)),
+        drained(c),
+    ):
+        async with drained(b):
+            gid = await rpc(c, "addUri", [url])
+            await task_when(c, {"id": gid}, lambda found: found["result"], "the download has ended")
+            assert (await rpc(c, "tellStatus", gid))["status"] == "active"
+            assert gid in [one["gid"] for one in await rpc(c, "tellActive")]
+        await until(is_complete, "aria2's status is complete", timeout=PATIENCE_S)
+        assert content_of(b.downloads / "episode.mkv") == web.body(url)
+        assert await rpc(c, "removeDownloadResult", gid) == "OK"
+    await gone(a.downloads / "episode.mkv")
+    assert content_of(b.downloads / "episode.mkv") == web.body(url)
+
+
+async def test_event_and_notification_come_after_the_arrival(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    messages: list[str] = []
+
+    async def receive(request: aiohttp_web.Request) -> aiohttp_web.Response:
+        messages.append((await request.json())["message"])
+        return aiohttp_web.Response()
+
+    async def completions() -> int:
+        return len(await ask(a, "GET", f"/history?task={task['id']}&kind=task_completed"))
+
+    app = aiohttp_web.Application()
+    app.router.add_post("/", receive)
+    async with test_utils.TestServer(app) as hook, changed(a, "/settings", notify=(str(hook.make_url("/")), None)):
+        async with drained(b):
+            task = await add(a, web.put("/awaited", b"content"), deliver_to=b.name)
+            await task_when(a, task, lambda found: found["result"], "the download has ended")
+            # Messages keep the order of their events, so an early one would come before this task's.
+            await download(a, web.put("/later", b"content"))
+            await until(lambda: "later" in "".join(messages), "a later task is announced", timeout=PATIENCE_S)
+            assert ("awaited" in "".join(messages), await completions()) == (False, 0)
+        await until(completions, "the history has the event", timeout=PATIENCE_S)
+        assert content_of(b.downloads / "awaited") == b"content"
+        await until(lambda: "awaited" in "".join(messages), "the task is announced", timeout=PATIENCE_S)
+        assert await completions() == 1
+
+
+async def test_delivery_says_that_its_source_is_away_and_continues(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    task = await download(a, web.put("/hidden", b"content"))
+
+    def is_explained(found: Any) -> bool:
+        return bool(found["reason"]) and any(transfer["reason"] for transfer in found.get("transfers", ()))
+
+    async with mounted(a.downloads):
+        await ask(b, "PATCH", f"/tasks/{task['id']}", {"deliver_to": b.name})
+        await task_when(b, task, is_explained, "the task says what it waits for")
+    await stored_on(task, b)
+    assert (content_of(b.downloads / "hidden"), web.served["/hidden"]) == (b"content", 7)
+
+
+async def test_watch_says_why_a_delivery_fails_and_waits_for_it(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    (b.downloads / "films").write_bytes(b"in the way")
+    arguments = ("add", web.put("/watched", b"content"), "--node", a.name, "--dir", "films", "--deliver-to", b.name)
+    watch = await cli.launch(*arguments, "--watch", url=f"http://{a.address}")
+    assert watch.stdout
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            while b"not a folder" not in (line := await watch.stdout.readline()):
+                assert line, f"it ended with {await watch.wait()} and gave no reason"
+    finally:
+        (b.downloads / "films").unlink()
+        out, _ = await asyncio.wait_for(watch.communicate(), PATIENCE_S)
+    assert (watch.returncode, content_of(b.downloads / "films" / "watched")) == (0, b"content")
+    assert f"{b.name}:{b.downloads}/films/watched" in out.decode()
+
+
+async def test_file_that_is_taken_away_is_delivered_once(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
+    a, b, _ = cluster.nodes
+    arrived, taken = b.downloads / "taken", list[Path]()
+
+    async def take_files() -> None:
+        while True:
+            if arrived.exists():
+                taken.append(arrived.rename(tmp_path / str(len(taken))))
+            await asyncio.sleep(0.005)
+
+    async with asyncio.TaskGroup() as group:
+        importer = group.create_task(take_files())
+        task = await add(a, web.put("/taken", b"content"), deliver_to=b.name)
+        await until(lambda: taken, "the file arrives", timeout=PATIENCE_S)
+        await completed(b, task)
+        for number in range(3):  # time for the cluster to notice the loss and to act on it
+            await read(b, f"/tasks/{task['id']}/files/1")
+            await stored_on(await add(a, web.put(f"/next{number}", b"content"), deliver_to=b.name), b)
+        importer.cancel()
+    task = await ask(b, "GET", f"/tasks/{task['id']}")
+    assert [path.read_bytes() for path in taken] == [b"content"]
+    assert (task["status"], task["delivering"], web.served["/taken"]) == ("completed", False, 7)
+
+
+async def test_deliveries_wait_for_their_node_without_taking_slots(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    urls = [web.url(f"/bytes/300000/{number}") for number in range(12)]
+    async with (
+        changed(a, f"/nodes/{a.name}", slots=(2, None)),
+        changed(a, f"/nodes/{b.name}", upload_limit=(20_000, 0)),
+    ):
+        tasks = [await add(b, url, dir="waiting", deliver_to=a.name) for url in urls]
+        for task in tasks:
+            await task_when(a, task, lambda found: found["result"], "the download has ended")
+        async with stopped(cluster, b):
+            await download(a, web.url("/bytes/1000/small"))
+            assert "delivering" in {task["status"] for task in await cluster.tasks([task["id"] for task in tasks])}
+    assert [(await completed(a, task))["attempt"] for task in tasks] == [1] * 12
+    assert user_files(a.downloads / "waiting") == {str(number): web.body(url) for number, url in enumerate(urls)}
+
+
+async def test_following_copy_obeys_a_new_dir(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    url = web.url(f"/bytes/{8 * MB}/followed.mkv")
+    content = web.body(url)
+    web.throttle(url, MB // 2)
+    task = await add(a, url, dir="inbox", deliver_to="all", options={"split": "1"})
+
+    def follows() -> bool:
+        return any(part[:1000] == content[:1000] for part in files_in(b.downloads).values())
+
+    await until(follows, "the copy follows the download", timeout=PATIENCE_S)
+    assert (await ask(a, "PATCH", f"/tasks/{task['id']}", {"dir": "series"}))["result"] is None
+    web.throttle(url, None)
+    task = await completed(a, task)
+    for node in cluster.nodes:
+        assert user_files(node.downloads / "inbox") == {}
+        assert user_files(node.downloads / "series") == {"followed.mkv": content}
+        assert f"{node.downloads}/series/followed.mkv" in [place["path"] for place in task["locations"]]
+
+
+async def test_file_with_the_name_of_a_control_file_is_delivered(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    await stored_on(await add(a, web.put("/settings.aria2", b"content"), deliver_to=b.name), b)
+    assert content_of(b.downloads / "settings.aria2") == b"content"
+
+
+async def test_clearing_deliver_to_completes_the_task_where_it_is(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    async with drained(b):
+        task = await delivering(a, await add(a, web.put("/stays", b"content"), deliver_to=b.name))
+        assert b.name in task["reason"]
+        await ask(a, "PATCH", f"/tasks/{task['id']}", {"deliver_to": None})
+        await completed(a, task)
+    await download(a, web.put("/leaves", b"content"), deliver_to=b.name)
+    task = await ask(a, "GET", f"/tasks/{task['id']}")
+    assert (holders(task), task["transfers"]) == ({a.name}, [])
+    assert [content_of(node.downloads / "stays") for node in (a, b)] == [b"content", None]
+
+
+async def test_files_that_are_lost_before_their_delivery_are_downloaded_again(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    async with drained(b):
+        tasks = [
+            await add(a, web.put(f"/{name}", b"content"), dir="lost", deliver_to=b.name)
+            for name in ("deleted", "edited")
+        ]
+        for task in tasks:
+            await delivering(a, task)
+        (a.downloads / "lost" / "deleted").unlink()
+        (a.downloads / "lost" / "edited").write_bytes(b"my note")
+    for task in tasks:
+        await stored_on(await completed(a, task), b)
+    assert user_files(b.downloads / "lost") == {"deleted": b"content", "edited": b"content"}
+    await until(
+        lambda: user_files(a.downloads / "lost") == {"edited": b"my note"},
+        "a has only the user's file",
+        timeout=PATIENCE_S,
+    )
+
+
+async def test_delivery_to_several_nodes_does_not_wait_for_one_that_is_away(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    async with stopped(cluster, c):
+        task = await download(a, web.put("/everywhere", b"content"), deliver_to="all")
+        assert [content_of(node.downloads / "everywhere") for node in (a, b, c)] == [b"content", b"content", None]
+    await stored_on(task, a, b, c)
+    assert content_of(c.downloads / "everywhere") == b"content"

@@ -1,0 +1,86 @@
+"""Finished files as browsers, players and `task get` read them."""
+
+import asyncio
+import io
+import zipfile
+from pathlib import Path
+
+import aiohttp
+
+from tests.integration.files.steps import (
+    SHARED_NODES,
+    add,
+    add_metalink,
+    ask,
+    completed,
+    download,
+    read,
+    share,
+    stored_on,
+)
+from tests.support.cli import ariacluster
+from tests.support.nodes import Cluster
+from tests.support.servers.origin import Origin
+
+pytestmark = SHARED_NODES
+
+
+async def test_get_skips_only_a_file_with_the_same_content(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
+    a, b, _ = cluster.nodes
+    url = web.url("/bytes/1000000/report.pdf")
+    task, target = await download(a, url), tmp_path / "report.pdf"
+    for content, is_same in ((web.body(url)[:-4] + b"mine", False), (web.body(url), True)):
+        target.write_bytes(content)
+        ran = await ariacluster("task", "get", task["id"], "-O", str(tmp_path), url=f"http://{b.address}")
+        assert (ran.code == 0, "report.pdf" in ran.out) == (is_same, is_same), ran
+        assert target.read_bytes() == content
+
+
+async def test_share_link_ignores_unknown_parameters(cluster: Cluster, web: Origin) -> None:
+    a = cluster.nodes[0]
+    task = await completed(a, await add_metalink(a, web, {"shared/1": b"one", "shared/2": b"two"}))
+    file, archive = await share(a, task, file=2), await share(a, task, file=0)
+    for node in cluster.nodes:
+        for query in ("fbclid=IwAR0", "utm_source=chat&inline=true", "files=1"):
+            assert await read(node, f"{file}?{query}") == (200, b"two")
+            status, body = await read(node, f"{archive}?{query}")
+            assert (status, len(zipfile.ZipFile(io.BytesIO(body)).namelist())) == (200, 2)
+        _, body = await read(node, f"/tasks/{task['id']}/archive?files=2&fresh=true")
+        assert zipfile.ZipFile(io.BytesIO(body)).namelist() == ["shared/2"]
+
+
+async def test_media_files_are_played_and_pages_are_saved(cluster: Cluster, web: Origin) -> None:
+    played = {
+        "a.m4a": "audio/mp4",
+        "a.m4b": "audio/mp4",
+        "a.m4v": "video/mp4",
+        "a.webp": "image/webp",
+        "b.MKV": "video/x-matroska",
+    }
+    saved = dict.fromkeys(("c.html", "c.mp4.gz", "c.svg", "mp4"), "application/octet-stream")
+    a, b, _ = cluster.nodes
+    task = await completed(a, await add_metalink(a, web, dict.fromkeys(played | saved, b"content"), dir="media"))
+    for number, (name, media_type) in enumerate((played | saved).items(), 1):
+        for node in (a, b):
+            async with aiohttp.request(
+                "GET", f"http://{node.address}/tasks/{task['id']}/files/{number}?inline=true"
+            ) as file:
+                assert file.content_disposition
+                found = (file.content_disposition.type, file.content_type)
+            assert found == ("inline" if name in played else "attachment", media_type), name
+
+
+async def test_read_passes_over_a_holder_that_stops_answering(cluster: Cluster, web: Origin) -> None:
+    reader = await cluster.leader()
+    first, second = (node for node in cluster.nodes if node is not reader)
+    task = await completed(first, await add(first, web.put("/twice", b"content")))
+    await ask(first, "POST", f"/tasks/{task['id']}/copy", {"node": second.name})
+    task = await stored_on(task, first, second)
+    path, silent = f"/tasks/{task['id']}/files/1", cluster.node(task["locations"][0]["node"]["name"])
+    assert await read(reader, path) == (200, b"content")
+    silent.process.pause()  # as after a loss of power, its connections stay open
+    try:
+        assert await asyncio.wait_for(read(reader, path), 20) == (200, b"content")
+    finally:
+        silent.process.resume()
+    await cluster.whole()
