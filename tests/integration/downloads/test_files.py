@@ -122,7 +122,7 @@ async def test_copy_and_move_files_to_other_nodes(tmp_path: Path) -> None:
             return [pair == [CONTENT + b"1", CONTENT + b"2"] for pair in found]
 
         status, copy = await third.post(f"/tasks/{task['id']}/copy", {"node": second.name})
-        assert status == 201, copy
+        assert (status, copy["id"]) == (200, task["id"]), copy
         await processes.until(lambda: albums() == [True, True, False], "the files are copied", timeout=20)
         status, move = await second.post(f"/tasks/{task['id']}/move", {"node": third.name})
         assert status == 200, move
@@ -203,8 +203,8 @@ async def test_attacks_reach_no_other_files(tmp_path: Path) -> None:
         for asked in ("5-2", "-0", "--1", "9" * 19 + "-", "0-" + "9" * 400, ",".join(["0-"] * 1000)):
             answer = await fetch(node, f"{path}/files/1", Range=f"bytes={asked}")
             assert answer[::2] in ((200, b"public"), (416, b"")), asked
-        for suffix in ("", "/digest"):
-            assert (await fetch(node, f"/peers/files/{task['id']}/1{suffix}?offset=0&length=1"))[0] == 403
+        for suffix in ("", "/1", "/1/digests"):
+            assert (await fetch(node, f"/peers/files/{task['id']}{suffix}?offset=0&length=1"))[0] == 403
         shared = URL((await node.post(f"{path}/share", {}))[1]["url"]).raw_path
         for link, target in ((node.downloads / "d" / "f", secret), (node.downloads / "d", secret.parent)):
             link.rename(link.with_name("moved"))
