@@ -29,7 +29,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.status_report import NodeView
 
-UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED))
+UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
 
 
@@ -38,8 +38,8 @@ MAX_LISTED_ORIGINS = 5
 
 
 class DrainProgress:
-    """Tracks the partial downloads on each node that continue elsewhere. The first call reads the whole state; later ones
-    use its changes."""
+    """Tracks the files on each node that another node has yet to fetch: partial downloads and deliveries. The first call
+    reads the whole state; later ones use its changes."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -47,7 +47,7 @@ class DrainProgress:
         replica.watch(self._on_applied)
 
     def left_on(self, node: str) -> set[str]:
-        """Return the ids of the unfinished tasks that have their partial files on `node` but aren't assigned to it."""
+        """Return the ids of the unfinished tasks that have their files on `node` but aren't assigned to it."""
         if self._left is None:
             state, self._left = self._replica.state, defaultdict(set)
             for task_id in (task_id for task_state in UNFINISHED for task_id in state.by_state[task_state].values()):
@@ -67,6 +67,8 @@ class DrainProgress:
 
 
 def _left_on(task: Task) -> str | None:
+    if task.state is TaskState.DELIVERING:
+        return task.node
     return task.data_node if task.state in UNFINISHED and task.data_node != task.assigned_to else None
 
 

@@ -1,10 +1,12 @@
 import pytest
 
-from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task import FailureKind, Result, TaskSpec
 from ariacluster_node.cluster.status import DrainProgress
 from ariacluster_node.state.commands import (
     Assign,
+    Cancel,
     Command,
+    Complete,
     Fail,
     HandoffDone,
     Move,
@@ -16,7 +18,7 @@ from ariacluster_node.state.commands import (
 )
 from tests.support.fakes.site import SPEC, FakeSite
 
-A, B = "a" * 16, "b" * 16
+A, B, C = "a" * 16, "b" * 16, "c" * 16
 M, N = "m" * 8, "n" * 8
 
 STEPS: list[tuple[Command, int, int]] = [
@@ -32,6 +34,10 @@ STEPS: list[tuple[Command, int, int]] = [
     (Assign(A, 3, M, "", transfer=True), 0, 1),
     (Submit(B, SPEC), 0, 1),
     (Remove(A), 0, 0),
+    (Submit(C, TaskSpec(urls=SPEC.urls, deliver_to="n")), 0, 0),
+    (Assign(C, 1, M, ""), 0, 0),
+    (Complete(C, 1, Result(total_bytes=1, file_count=1)), 1, 0),
+    (Cancel(C), 0, 0),
 ]
 """Commands, and the number of transfers remaining on m and n after each."""
 
