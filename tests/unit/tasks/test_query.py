@@ -9,10 +9,21 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, InvalidInput
-from ariacluster.domain.task import FileEntry, Priority, Result, TaskSpec
+from ariacluster.domain.task import CopyJob, FileEntry, Priority, Result, TaskSpec
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.routes import SORTS
-from ariacluster_node.state.commands import Assign, Cancel, Complete, Pause, Remove, Resume, Start, Submit
+from ariacluster_node.state.commands import (
+    Assign,
+    Cancel,
+    Complete,
+    Pause,
+    Remove,
+    Resume,
+    Start,
+    Submit,
+    Unregister,
+    WantCopy,
+)
 from ariacluster_node.state.log_codec import encode_snapshot
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.system.status_report import Progress, StatusReport
@@ -20,6 +31,7 @@ from ariacluster_node.tasks import query as query_module
 from ariacluster_node.tasks import query as task_index_module
 from ariacluster_node.tasks.query import TaskQuery
 from tests.support.fakes.site import FakeSite, SiteNode
+from tests.support.models.copy_cluster import report
 
 M, N = "m" * 8, "n" * 8
 
@@ -81,6 +93,20 @@ async def test_filters(site: FakeSite, listing: TaskQuery) -> None:
     assert await found(listing, ids=[task_id(4), task_id(1)], state=["paused"]) == "1"
     assert await found(listing, offset=3) == "34 of 5"
     assert await found(listing, offset=9, limit=1) == " of 5"
+
+
+async def test_delivered_task_is_listed_under_its_target(site: FakeSite, listing: TaskQuery) -> None:
+    new, result = task_id(5), Result(total_bytes=1, file_count=1)
+    await site.commit(Submit(new, spec("new", deliver_to="n")), Assign(new, 1, M, ""), Complete(new, 1, result))
+    await site.commit(Assign(task_id(1), 1, N, ""), WantCopy(new, N, CopyJob.DELIVERY))
+    assert [await found(listing, node="m"), await found(listing, sort="node")] == ["5", "510234"]
+    assert [(await found(listing, sort=sort))[0] for sort in ("-active", "-progress")] == ["5", "5"]
+    await site.commit(report(site.leader().task(new), N, arrived=True))
+    assert [await found(listing, node=node) for node in "mn"] == ["", "15"]
+    assert await found(listing, sort="node") == "150234"
+    await site.commit(Unregister(N))
+    assert await found(listing, node="m") == "5", "the surplus copy is the only one"
+    assert await found(listing, sort="node") == "510234"
 
 
 async def test_search_follows_state(site: FakeSite, listing: TaskQuery) -> None:
