@@ -42,6 +42,7 @@ class FakeDownloadStorage:
         self.disk = asyncio.Event()
         self.disk.set()
         self._moved: dict[str, dict[str, bytes]] = {}
+        self._names: dict[str, str] = {}
         self._arriving: dict[str, MemoryIncoming] = {}
 
     def put(self, task_id: str, path: str, data: bytes) -> None:
@@ -106,6 +107,8 @@ class FakeDownloadStorage:
     async def sync(self, request: PublishRequest) -> None:
         if request.task_id in self.staging and request.task_id not in self.receipts:
             self.content_hashes[request.task_id] = request.content_hash
+            if len(request.files) == 1:
+                self._names[request.task_id] = request.files[0].name
         self._refuse()
         await self.disk.wait()
 
@@ -124,6 +127,7 @@ class FakeDownloadStorage:
         tops = [top for top in tops if f"{top}.aria2" not in staged] or tops
         if not tops:
             raise Unavailable("There is nothing to publish.")
+        name = name or self._names.get(task_id, "")
         entries: list[FileEntry] = []
         for top in tops:
             target = self._free(
@@ -165,6 +169,7 @@ class FakeDownloadStorage:
         self.receipts.pop(task_id, None)
         self.content_hashes.pop(task_id, None)
         self._moved.pop(task_id, None)
+        self._names.pop(task_id, None)
 
     def _free(self, target: str) -> str:
         taken = {_top(path, target) for path in self.published}

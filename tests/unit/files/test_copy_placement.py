@@ -1,32 +1,33 @@
-"""Where finished files should end up, and what the commands about them do."""
+"""Where finished files should end up."""
 
 from typing import Any
 
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import FileEntry, Result, TaskSpec, TaskState
-from ariacluster_node.files import copy_placement
+from ariacluster.domain.task import CopyJob, CopyState, TaskSpec, TaskState
+from ariacluster_node.files.copy_placement import SOURCE_ERROR, lacks_copies
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
-    Complete,
-    DropLocation,
+    Drain,
     MarkLost,
     Pause,
     Retry,
+    SetFolder,
     Start,
     Submit,
+    Undrain,
     Unregister,
     UpdateSettings,
+    WantCopy,
 )
 from ariacluster_node.state.delivery_rules import parse_rules, with_defaults
-from tests.support.models.delivery import LINK, DeliveryModel
+from tests.support.models.copy_cluster import LINK, CopyCluster
 
 BIG = {"tags": {"disk": "big"}}
-SHARED = {"folder_markers": ("folder-1",)}
+SHARED = {"folder_marker": "a"}
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,6 @@ SHARED = {"folder_markers": ("folder-1",)}
         ({}, "a"),
         ({"deliver_to": "b"}, "b"),
         ({"deliver_to": "disk=big"}, "cd"),
-        ({"deliver_to": "disk=gone"}, "a"),
         ({"deliver_to": "all"}, "abcd"),
         ({"copies": "all"}, "abcd"),
         ({"copies": 2}, "ab"),
@@ -45,103 +45,115 @@ SHARED = {"folder_markers": ("folder-1",)}
     ],
 )
 def test_files_end_up_where_requested(wish: dict[str, Any], expected: str) -> None:
-    model = DeliveryModel("abcdw", c=BIG, d=BIG, w={"witness": True})
-    model.download(**wish)
-    model.settle()
-    assert model.stored_on() == expected
-    assert list(model.state.tasks) == ["t"]
-
-
-def test_copy_of_lost_node_is_replaced() -> None:
-    model = DeliveryModel("abc")
-    model.download(copies=2)
-    model.settle()
-    model.apply(MarkLost("a", 1))
-    model.settle()
-    assert model.stored_on() == "abc"
-
-
-def test_copy_goes_to_node_with_room() -> None:
-    model = DeliveryModel("abcd")
-    model.download(copies=3)
-    assert [member.id for member in copy_placement.plan(model.state, model.task, {"b": 6, "c": 7}).copy_to] == ["c"]
-
-
-def test_canceled_copy_is_made_elsewhere() -> None:
-    model = DeliveryModel("abc")
-    model.download(copies=2)
-    model.apply(*model.decide())
-    model.apply(Cancel(model.state.copies_of("t")[0].id))
-    model.settle()
-    assert model.stored_on() == "ac"
+    cluster = CopyCluster("abcdw", c=BIG, d=BIG, w={"witness": True})
+    cluster.download(**wish)
+    assert (cluster.settle(), cluster.task.state) == (expected, TaskState.COMPLETED)
 
 
 @pytest.mark.parametrize(
     ("wish", "expected"), [({"deliver_to": "b"}, "a"), ({"copies": 2}, "ac"), ({"copies": "all"}, "ac")]
 )
 def test_shared_folder_is_one_copy(wish: dict[str, Any], expected: str) -> None:
-    model = DeliveryModel("abc", a=SHARED, b=SHARED)
-    model.download(**wish)
-    model.settle()
-    assert model.stored_on() == expected
+    cluster = CopyCluster("abc", b=SHARED)
+    cluster.download(**wish)
+    assert cluster.settle() == expected
+
+
+@pytest.mark.parametrize("loss", [MarkLost("a", 1), SetFolder("a", "", True), Unregister("a")], ids=repr)
+def test_copy_in_lost_folder_is_replaced(loss: MarkLost) -> None:
+    cluster = CopyCluster("abc")
+    cluster.download(copies=2)
+    cluster.settle()
+    cluster.apply(loss)
+    assert lacks_copies(cluster.task, cluster.folders)
+    assert cluster.settle() == "abc"
+    assert not lacks_copies(cluster.task, cluster.folders)
+
+
+def test_copy_goes_to_node_with_room() -> None:
+    cluster = CopyCluster("abcd")
+    cluster.download(copies=3)
+    cluster.free = {"b": 6, "c": 7}
+    assert cluster.plan() == [WantCopy("t", "c", CopyJob.RULE)]
+
+
+@pytest.mark.parametrize(("error", "jobs"), [("storage.no_room", "bc"), (SOURCE_ERROR, "b")])
+def test_failing_job_is_taken_over_unless_the_sender_fails(error: str, jobs: str) -> None:
+    cluster = CopyCluster("abc")
+    cluster.download(copies=2)
+    assert cluster.jobs() == "b"
+    cluster.report("b", CopyState.WANTED, error=error)
+    assert cluster.jobs() == jobs
+    cluster.report(jobs[-1], arrived=True)
+    assert cluster.jobs() == ""
+
+
+def test_folder_that_loses_a_file_twice_is_left_out_until_retry() -> None:
+    cluster = CopyCluster("ab")
+    cluster.download(copies=2)
+    for number, jobs in [(1, "b"), (2, "b"), (1, "")]:
+        assert cluster.settle() == "ab"
+        cluster.report("b", CopyState.DAMAGED, lost_files=(number,))
+        assert cluster.jobs() == jobs
+    assert lacks_copies(cluster.task, cluster.folders)
+    assert cluster.apply(Retry("t")) == [None]
+    assert cluster.jobs() == "b"
+
+
+def test_repair_comes_before_a_new_copy() -> None:
+    cluster = CopyCluster("abc")
+    cluster.download(copies=2)
+    cluster.settle()
+    cluster.report("b", CopyState.DAMAGED)
+    cluster.free = {"b": 0, "c": 10**12}
+    assert cluster.jobs() == "b"
 
 
 def test_copies_follow_download_only_while_it_runs() -> None:
-    model = DeliveryModel("abc")
-    model.apply(Submit("t", TaskSpec(urls=LINK, copies="all")), Assign("t", 1, "a", ""), Start("t", 1, 10**9))
-    model.apply(*model.decide())
-    assert [copy.spec.node for copy in model.state.copies_of("t")] == ["b", "c"]
-    model.apply(Pause("t"))
-    model.apply(*model.decide())
-    assert list(model.state.tasks) == ["t"]
+    cluster = CopyCluster("abc")
+    cluster.apply(Submit("t", TaskSpec(urls=LINK, copies="all")), Assign("t", 1, "a", ""), Start("t", 1, 10**9))
+    assert cluster.jobs() == "bc"
+    cluster.apply(Pause("t"), Cancel("t"))
+    assert cluster.jobs() == ""
 
 
-@pytest.mark.parametrize(("length", "node", "path"), [(7, "b", "f.1"), (6, "a", "f")])
-def test_move_takes_effect_only_if_all_bytes_arrived(length: int, node: str, path: str) -> None:
-    model = DeliveryModel("ab")
-    model.download(deliver_to="a")
-    model.apply(Submit("copy", copy_placement.copy_spec(model.task, "b", move=True)), Assign("copy", 1, "b", ""))
-    model.disks["b"].add("copy")
-    model.apply(Complete("copy", 1, Result(total_bytes=length, file_count=1, files=(FileEntry("f.1", length),))))
-    assert (model.state.history.entries[-1].kind is Kind.TASK_COPIED) == (node == "b")
-    model.settle()
-    assert model.task.result is not None
-    assert (model.stored_on(), model.task.node, model.task.result.files[0].path) == (node, node, path)
+def test_delivery_waits_for_all_reachable_targets_and_serves_the_others_later() -> None:
+    cluster = CopyCluster("abcd", b=BIG, c=BIG, d=BIG)
+    cluster.download(deliver_to="disk=big")
+    cluster.apply(MarkLost("d", 1))
+    assert cluster.jobs() == "bcd"
+    cluster.report("b", arrived=True)
+    assert (cluster.jobs(), cluster.task.state) == ("cd", TaskState.DELIVERING)
+    cluster.apply(Drain("c", 1))
+    assert (cluster.jobs(), cluster.task.state.value) == ("cd", "completed")
+    assert cluster.settle() == "ab", "the downloader keeps its copy for the targets that still wait"
+    cluster.apply(MarkLost("d", 0), Undrain("c"))
+    assert cluster.settle() == "bcd"
 
 
-def test_useless_copies_are_refused() -> None:
-    model = DeliveryModel("abw", w={"witness": True})
-    model.download()
-    submits = [
-        Submit(f"copy{number}", copy_placement.copy_spec(model.task, node)) for number, node in enumerate("awbb")
-    ]
-    assert model.apply(*submits) == ["conflict", "conflict", None, "conflict"]
+def test_delivery_needs_at_least_one_target() -> None:
+    cluster = CopyCluster("ab")
+    cluster.download(deliver_to="b")
+    for loss in (MarkLost("b", 1), Unregister("b")):
+        cluster.apply(loss)
+        assert (cluster.settle(), cluster.task.state) == ("a", TaskState.DELIVERING)
 
 
-def test_last_location_is_kept() -> None:
-    model = DeliveryModel("ab")
-    model.download(copies=2)
-    model.settle()
-    drops = [DropLocation("t", place.key, delete=True) for place in model.task.locations]
-    assert model.apply(*drops) == [None, "conflict"]
+def test_delivered_file_that_is_taken_away_does_not_return() -> None:
+    cluster = CopyCluster("ab")
+    cluster.download(deliver_to="all")
+    cluster.settle()
+    cluster.report("b", CopyState.DAMAGED, lost_files=(1,))
+    assert (cluster.jobs(), cluster.task.state) == ("", TaskState.COMPLETED)
 
 
-def test_completed_task_can_be_retried_once_its_node_is_removed() -> None:
-    model = DeliveryModel("ab")
-    model.download()
-    assert model.apply(Retry("t"), Unregister("a"), Retry("t")) == ["invalid_transition", None, None]
-    assert (model.task.state, model.task.result) == (TaskState.PENDING, None)
-
-
-@pytest.mark.parametrize(
-    ("fields", "refusal"),
-    [({}, "duplicate"), ({"node": "a"}, "duplicate"), ({"node": "b"}, None), ({"deliver_to": "b"}, None), (BIG, None)],
-)
-def test_same_link_is_accepted_for_another_node(fields: dict[str, Any], refusal: str | None) -> None:
-    model = DeliveryModel("ab", b=BIG)
-    model.download()
-    assert model.apply(Submit("again", TaskSpec(urls=LINK, **fields), reject_duplicate=True)) == [refusal]
-    assert refusal or model.state.tasks["again"].source == "t"
+def test_delivery_waits_for_a_lost_downloader_but_not_for_lost_files() -> None:
+    cluster = CopyCluster("ab")
+    cluster.download(deliver_to="b")
+    cluster.apply(MarkLost("a", 1))
+    assert (cluster.jobs(), cluster.task.state) == ("b", TaskState.DELIVERING)
+    cluster.report("a", CopyState.DAMAGED)
+    assert (cluster.jobs(), cluster.task.state.value, cluster.task.result) == ("", "pending", None)
 
 
 @pytest.mark.parametrize(
@@ -154,10 +166,10 @@ def test_same_link_is_accepted_for_another_node(fields: dict[str, Any], refusal:
     ],
 )
 def test_first_matching_rule_replaces_the_default(fields: dict[str, Any], expected: object) -> None:
-    model = DeliveryModel("ab")
+    cluster = CopyCluster("ab")
     rules = "kind=film: disk=big, kind=backup: 2, kind=film: all"
-    model.apply(UpdateSettings(ClusterSettings(deliver_to="b", delivery_rules=rules)))
-    spec = with_defaults(TaskSpec(urls=LINK, **fields), model.state)
+    cluster.apply(UpdateSettings(ClusterSettings(deliver_to="b", delivery_rules=rules)))
+    spec = with_defaults(TaskSpec(urls=LINK, **fields), cluster.state)
     assert (spec.deliver_to, spec.copies) == expected
 
 

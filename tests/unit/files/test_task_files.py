@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.task import FileEntry, Result
 from ariacluster_node.aria2.interface import Job
-from ariacluster_node.state.commands import Assign, Complete, Start, Submit
+from ariacluster_node.state.commands import Assign, SetFolder, Start, Submit
+from ariacluster_node.worker.attempt_results import attempt_completed
 from tests.support.fakes.site import SPEC, FakeSite
 from tests.support.single_calls import add
 
@@ -26,9 +26,8 @@ async def site() -> FakeSite:
 
 
 async def complete(site: FakeSite, *paths: str) -> None:
-    site.nodes["n"].publish(A, dict.fromkeys(paths, b"content"))
-    files = tuple(FileEntry(path, 7) for path in paths)
-    await site.commit(Complete(A, 1, Result(total_bytes=7 * len(paths), file_count=len(paths), files=files)))
+    receipt = await site.nodes["n"].publish(A, dict.fromkeys(paths, b"content"))
+    await site.commit(SetFolder(N, receipt.folder, False), attempt_completed(site.leader().task(A), receipt))
 
 
 async def test_any_node_lists_files_of_another(site: FakeSite) -> None:
@@ -79,15 +78,14 @@ async def test_unknown_file_number(site: FakeSite) -> None:
         await node.task_files.archive(node.task(A), {1, 2})
 
 
-async def test_changed_file_has_another_etag(site: FakeSite) -> None:
+async def test_changed_file_is_not_opened(site: FakeSite) -> None:
     await complete(site, "f")
     node = site.nodes["n"]
-    before = await node.task_files.open(node.task(A), 1)
     (node.download_folder / "f").write_bytes(b"changed by its owner")
-    after = await node.task_files.open(node.task(A), 1)
-    before.file.close()
-    after.file.close()
-    assert after.etag != before.etag
+    with pytest.raises(Conflict):
+        await node.task_files.open(node.task(A), 1)
+    await site.settled()
+    assert [copy.state for copy in node.task(A).copies] == ["damaged"]
 
 
 async def test_archive_needs_completed_task(site: FakeSite) -> None:

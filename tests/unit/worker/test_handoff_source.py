@@ -1,14 +1,17 @@
 import pytest
 
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.state.commands import Assign, Move, Pause, Remove, Start, Submit
-from ariacluster_node.storage.interface import Partial, PartialFile
-from ariacluster_node.storage.partial_downloads import MAX_READ
+from ariacluster_node.storage.interface import Listing, Source
+from ariacluster_node.storage.transfer import PIECE_BYTES, whole_file
 from ariacluster_node.worker.handoff import HandoffSource
+from tests.support.control_file import control_file
+from tests.support.fakes.download_storage import MemorySource
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode
 
 A = "a" * 16
-PARTIAL = Partial(files=(PartialFile("f", 5, ((0, 5),)), PartialFile("f.aria2", 3, ((0, 3),))))
+PARTIAL = Listing(files=(whole_file("f", 5), whole_file("f.aria2", 3)))
 
 
 class Stage:
@@ -19,11 +22,13 @@ class Stage:
         self.busy: set[str] = set()
         self.handoff = HandoffSource(source.replica, source.storage, lambda task_id: task_id in self.busy)
 
+    async def offered(self, attempt: int = 2) -> Source:
+        return await self.handoff.source(FilesRef(A, FilesKind.PARTIAL, str(attempt)))
+
     async def refuses(self, error: type[AriaClusterError], attempt: int = 2) -> None:
-        for ask in (self.handoff.describe_partial(A, attempt), self.handoff.read(A, attempt, "f", 0, 5)):
-            with pytest.raises(error) as raised:
-                await ask
-            assert raised.type is error
+        with pytest.raises(error) as raised:
+            await self.offered(attempt)
+        assert raised.type is error
 
 
 async def begun(site: FakeSite) -> Stage:
@@ -48,29 +53,25 @@ def site() -> FakeSite:
 
 async def test_partial_download_is_listed_and_read(site: FakeSite) -> None:
     stage = await moved(site)
-    assert await stage.handoff.describe_partial(A, 2) == PARTIAL
-    assert await stage.handoff.read(A, 2, "f", 1, 3) == b"234"
-    assert await stage.handoff.read(A, 2, "f.aria2", 0, 3) == b"abc"
-
-
-async def test_block_can_be_read_after_restart(site: FakeSite) -> None:
-    stage = await moved(site)
-    assert await stage.handoff.read(A, 2, "f", 0, 5) == b"12345", "not checked yet"
+    assert await (await stage.offered()).listing() == PARTIAL
+    assert await (await stage.offered()).read(1, 1, 3) == b"234"
+    assert await (await stage.offered()).read(2, 0, 3) == b"abc"
 
 
 async def test_files_are_not_read_while_aria2_may_write(site: FakeSite) -> None:
     stage = await moved(site)
+    await stage.offered()
     stage.busy.add(A)
     await stage.refuses(NotReady)
     stage.busy.clear()
-    assert await stage.handoff.describe_partial(A, 2) == PARTIAL
+    assert await (await stage.offered()).listing() == PARTIAL
 
 
 async def test_unknown_attempt_is_asked_to_retry(site: FakeSite) -> None:
     stage = await begun(site)
     await stage.refuses(NotReady)
     with pytest.raises(NotReady):
-        await stage.handoff.describe_partial("b" * 16, 1)
+        await stage.handoff.source(FilesRef("b" * 16, FilesKind.PARTIAL, "1"))
 
 
 async def test_ended_attempt_gets_nothing(site: FakeSite) -> None:
@@ -88,18 +89,16 @@ async def test_paused_or_removed_task_is_not_handed_off(site: FakeSite) -> None:
     await stage.refuses(NotFound)
 
 
-async def test_superseded_attempt_is_refused_during_read(site: FakeSite) -> None:
+async def test_files_are_refused_if_aria2_starts_while_they_are_listed(site: FakeSite) -> None:
     stage = await moved(site)
-    read = stage.source.storage.read
+    list_files = stage.source.storage.partial_source
 
-    async def overtaken(task_id: str, file: PartialFile, offset: int, length: int) -> bytes:
-        data = await read(task_id, file, offset, length)
+    async def overtaken(task_id: str) -> MemorySource | None:
         stage.busy.add(task_id)
-        return data
+        return await list_files(task_id)
 
-    stage.source.storage.read = overtaken  # type: ignore[method-assign]
-    with pytest.raises(NotReady):
-        await stage.handoff.read(A, 2, "f", 0, 5)
+    stage.source.storage.partial_source = overtaken  # type: ignore[method-assign]
+    await stage.refuses(NotReady)
 
 
 async def test_useless_partial_is_not_offered(site: FakeSite) -> None:
@@ -108,21 +107,29 @@ async def test_useless_partial_is_not_offered(site: FakeSite) -> None:
     await stage.refuses(NotFound)
 
 
+async def on_disk(site: FakeSite, name: str) -> Stage:
+    """Offer a real partial download with this name."""
+    stage = await moved(site)
+    data = await stage.source.disk.open(A, discard_existing=True)
+    (data / name).write_bytes(b"12345")
+    (data / f"{name}.aria2").write_bytes(control_file(10, piece=5, have=(0,)))
+    stage.handoff = HandoffSource(stage.source.replica, stage.source.disk, lambda _: False)
+    return stage
+
+
 async def test_file_name_that_is_not_utf8_is_not_offered(site: FakeSite) -> None:
-    stage = await moved(site)
-    stage.source.storage.put(A, "\udcff", b"1")
-    stage.source.storage.put(A, "\udcff.aria2", b"1")
-    await stage.refuses(NotFound)
+    await (await on_disk(site, "\udcff")).refuses(NotFound)
 
 
-@pytest.mark.parametrize(("offset", "length"), [(0, 6), (5, 1), (0, 0), (0, MAX_READ + 1)])
-async def test_block_must_be_within_file(site: FakeSite, offset: int, length: int) -> None:
-    stage = await moved(site)
+@pytest.mark.parametrize(("number", "offset"), [(0, 0), (3, 0), (1, 5), (1, 10**18 - 1)])
+async def test_only_bytes_of_the_download_are_read(site: FakeSite, number: int, offset: int) -> None:
+    source = await (await on_disk(site, "f")).offered()
+    with pytest.raises(AriaClusterError):
+        await source.read(number, offset, 1)
+
+
+@pytest.mark.parametrize("length", [0, PIECE_BYTES + 1])
+async def test_length_of_a_piece_is_limited(site: FakeSite, length: int) -> None:
+    server = (await moved(site)).source.transfer_server
     with pytest.raises(InvalidInput):
-        await stage.handoff.read(A, 2, "f", offset, length)
-
-
-async def test_only_files_of_download_are_read(site: FakeSite) -> None:
-    stage = await moved(site)
-    with pytest.raises(NotFound):
-        await stage.handoff.read(A, 2, "../../etc/passwd", 0, 1)
+        await server.read(FilesRef(A, FilesKind.PARTIAL, "2"), 1, 0, length)

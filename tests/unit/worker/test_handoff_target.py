@@ -4,16 +4,22 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.state.commands import Assign, Cancel, Move, Release, Start, Submit, Unregister
-from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster.domain.member import NodeLimits
+from ariacluster_node.cluster.peer_client import FilesRef
+from ariacluster_node.files import peer_transfers
+from ariacluster_node.files.copy_work import MAX_TRANSFERS
+from ariacluster_node.state.commands import Assign, Cancel, Move, Release, SetNodeLimits, Submit, Unregister
+from ariacluster_node.storage import transfer
 from ariacluster_node.worker import handoff, health
 from ariacluster_node.worker import worker as worker_module
+from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
 from tests.support.fakes.peer_client import FakePeerClient
-from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, turns, until, working
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
 CONTROL = b"control"
@@ -24,6 +30,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_module, "POLL_INTERVAL_S", 0.005)
     monkeypatch.setattr(health, "CHECK_INTERVAL_S", 0.005)
     monkeypatch.setattr(handoff, "RETRY_DELAY_S", 0.005)
+    monkeypatch.setattr(peer_transfers, "RETRY_DELAY_S", 0.005)
 
 
 @pytest.fixture
@@ -54,21 +61,18 @@ async def half_way(
     site: FakeSite, peers: FakePeerClient, source: SiteNode, target: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[None]:
     """Transfer part of the data and block the rest."""
-    monkeypatch.setattr(handoff, "FIRST_BLOCK", 2)
-    monkeypatch.setattr(handoff, "MIN_BLOCK", 2)
-    monkeypatch.setattr(handoff, "MAX_BLOCK", 2)
-    write = target.storage.write
+    monkeypatch.setattr(transfer, "PIECE_BYTES", 2)
 
-    async def writing(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        await write(task_id, file, offset, data)
+    def cut_off(data: bytes) -> bytes:
         peers.unreachable.add(source.api_address)
+        return data
 
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 10)
-        target.storage.write = writing  # type: ignore[method-assign]
+        peers.damage = cut_off
         await site.commit(hand(A, target))
         await until(lambda: A in target.worker.progress() and target.worker.progress()[A].completed > 0)
-        target.storage.write = write  # type: ignore[method-assign]
+        peers.damage = lambda data: data
         yield
 
 
@@ -90,9 +94,7 @@ async def test_download_continues_with_transferred_bytes(site: FakeSite, peers: 
 async def test_large_files_arrive_in_concurrent_blocks(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handoff, "FIRST_BLOCK", 1000)
-    monkeypatch.setattr(handoff, "MIN_BLOCK", 1000)
-    monkeypatch.setattr(handoff, "MAX_BLOCK", 4000)
+    monkeypatch.setattr(transfer, "PIECE_BYTES", 4000)
     source, target, _ = await site.up("abc")
     data = bytes(n % 251 for n in range(100_000))
     async with working(source, target):
@@ -100,8 +102,8 @@ async def test_large_files_arrive_in_concurrent_blocks(
         await site.commit(hand(A, target))
         await until(lambda: target.status_of(A)() == "downloading")
     assert target.storage.staging[A]["f"] == data
-    assert max(length for *_, length in peers.blocks) == 4000, "a fast connection gets larger blocks"
-    assert peers.max_concurrent_blocks == handoff.BLOCKS_IN_FLIGHT
+    assert max(length for *_, length in peers.blocks) == 4000
+    assert peers.max_concurrent_blocks == transfer.PIECES_IN_FLIGHT
     assert sum(length for *_, length in peers.blocks) == len(data) + len(CONTROL)
 
 
@@ -122,7 +124,8 @@ async def test_source_that_still_writes_is_retried(site: FakeSite, peers: FakePe
 async def test_source_that_never_releases_is_abandoned(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handoff, "RELEASE_TIMEOUT_S", 0.05)
+    for timeout in ("RELEASE_TIMEOUT_S", "STALL_TIMEOUT_S"):
+        monkeypatch.setattr(handoff, timeout, 0.05)
     source, target, _ = await site.up("abc")
     async with working(target):
         async with working(source):
@@ -248,19 +251,13 @@ async def test_restarted_worker_restarts_transfer(
     assert target.storage.staging[A]["f"] == b"0123456789" * 10
 
 
-async def test_disk_error_abandons_transfer(site: FakeSite, peers: FakePeerClient) -> None:
+async def test_disk_error_abandons_transfer(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MemoryIncoming, "write", AsyncMock(side_effect=Unavailable("The disk is full.")))
     source, target, _ = await site.up("abc")
-    write = target.storage.write
-
-    async def refuse(task_id: str, file: PartialFile, offset: int, data: bytes) -> None:
-        raise Unavailable("The disk is full.")
-
     async with working(source, target):
         await begun(site, source)
-        target.storage.write = refuse  # type: ignore[method-assign]
         await site.commit(hand(A, target))
         await until(lambda: target.status_of(A)() == "downloading")
-    target.storage.write = write  # type: ignore[method-assign]
     assert target.storage.staging[A] == {}
 
 
@@ -289,17 +286,16 @@ async def test_slow_network_does_not_abandon_transfer(
     site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handoff, "STALL_TIMEOUT_S", 1.0)
-    for block in ("FIRST_BLOCK", "MIN_BLOCK", "MAX_BLOCK"):
-        monkeypatch.setattr(handoff, block, 10)
+    monkeypatch.setattr(transfer, "PIECE_BYTES", 10)
     source, target, _ = await site.up("abc")
-    read, one = peers.read_partial, asyncio.Lock()
+    read, one = peers.read_data, asyncio.Lock()
 
-    async def slow(api_address: str, task_id: str, attempt: int, file: PartialFile, offset: int, length: int) -> bytes:
+    async def slow(api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
         async with one:
             await asyncio.sleep(0.06)  # longer than the timeout in total
-        return await read(api_address, task_id, attempt, file, offset, length)
+        return await read(api_address, ref, number, offset, length)
 
-    peers.read_partial = slow  # type: ignore[method-assign]
+    peers.read_data = slow  # type: ignore[method-assign]
     async with working(source, target):
         await begun(site, source, data=b"0123456789" * 20)
         await site.commit(hand(A, target))
@@ -307,43 +303,40 @@ async def test_slow_network_does_not_abandon_transfer(
     assert target.storage.staging[A]["f"] == b"0123456789" * 20
 
 
-async def test_two_transfers_run_and_others_wait(
-    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_two_transfers_run_and_others_wait(site: FakeSite, peers: FakePeerClient) -> None:
     source, target, _ = await site.up("abc")
-    wanted: set[str] = set()
-    look = peers.describe_partial
+    read, reading, go = peers.read_data, set[str](), asyncio.Event()
 
-    async def looked(api_address: str, task_id: str, attempt: int) -> Partial:
-        wanted.add(task_id)
-        return await look(api_address, task_id, attempt)
+    async def held(api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        reading.add(ref.task_id)
+        await go.wait()
+        return await read(api_address, ref, number, offset, length)
 
-    peers.describe_partial = looked  # type: ignore[method-assign]
-    async with working(target):
-        async with working(source):
-            for task_id in (A, B):
-                await begun(site, source, task_id)
-            await site.commit(Submit(C, SPEC), Assign(C, 1, source.me.id, ""), Start(C, 1))
-        peers.unreachable.add(source.api_address)
+    peers.read_data = held  # type: ignore[method-assign]
+    await site.commit(SetNodeLimits(source.me.id, NodeLimits(slots=3)))
+    async with working(source, target):
+        for task_id in (A, B, C):
+            await begun(site, source, task_id)
         await site.commit(*(hand(task_id, target) for task_id in (A, B, C)))
-        await until(lambda: set(target.worker.progress()) == {A, B, C} and len(wanted) == handoff.MAX_TRANSFERS)
-        peers.unreachable.clear()
-        async with working(source):
-            await until(lambda: all(target.task(t).data_node == target.me.id for t in (A, B, C)))
-    assert wanted == {A, B, C}
+        await until(lambda: sum(bool(one.total) for one in target.worker.progress().values()) == 3 and len(reading) > 1)
+        await turns()
+        assert len(reading) == MAX_TRANSFERS
+        go.set()
+        await until(lambda: all(target.task(t).data_node == target.me.id for t in (A, B, C)))
+    assert reading == {A, B, C}
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
 async def test_slow_listing_is_awaited_until_the_source_is_lost(site: FakeSite, is_lost: bool) -> None:
     _, target, source = await site.up("abc")
-    describe, asked, listed = source.storage.describe_partial, asyncio.Event(), asyncio.Event()
+    describe, asked, listed = source.storage.partial_source, asyncio.Event(), asyncio.Event()
 
-    async def describe_slowly(task_id: str) -> Partial | None:
+    async def describe_slowly(task_id: str) -> MemorySource | None:
         asked.set()
         await listed.wait()
         return await describe(task_id)
 
-    source.storage.describe_partial = describe_slowly  # type: ignore[method-assign]
+    source.storage.partial_source = describe_slowly  # type: ignore[method-assign]
     async with working(source, target):
         await begun(site, source)
         await site.commit(hand(A, target))
