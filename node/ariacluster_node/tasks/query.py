@@ -28,7 +28,7 @@ from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.cluster_state import Change
-from ariacluster_node.state.file_locations import HAS_FILES
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
@@ -90,9 +90,14 @@ class NodeSelector(NamedTuple):
     folder: str
 
     def fits(self, task: Task) -> bool:
-        if task.result is None or not task.copies or any(copy.original and not copy.surplus for copy in task.copies):
-            return task.node == self.id
-        return task.copies[0].folder == self.folder
+        return folder == self.folder if (folder := _moved_to(task)) else task.node == self.id
+
+
+def _moved_to(task: Task) -> str:
+    """Return the folder for which the task's files have left their downloader; empty if they haven't."""
+    if task.result is None or not task.copies or any(copy.original and not copy.surplus for copy in task.copies):
+        return ""
+    return task.copies[0].folder
 
 
 class TaskSelector(NamedTuple):
@@ -382,10 +387,6 @@ def _updated_key(task: Task) -> Key:
     return (task.updated_at, task.seq)
 
 
-def _node_key(task: Task) -> Key:
-    return _group_key("" if task.state is TaskState.PENDING else task.node or "", task)
-
-
 def _tag_key(task: Task) -> Key:
     return _group_key(",".join(f"{key}={value}" for key, value in sorted(task.spec.tags.items())), task)
 
@@ -400,7 +401,6 @@ SORT_KEYS: dict[str, Callable[[Task], Key]] = {
     "size": _size_key,
     "priority": _priority_key,
     "updated": _updated_key,
-    "node": _node_key,
     "tag": _tag_key,
 }
 """Sort keys that depend on the task alone, so that a change of the task gives both its old and its new position."""
@@ -547,6 +547,8 @@ class TaskIndex:
         self._replica = replica
         self._node_status = node_status
         self._orders = {name: SortIndex(replica, clock, key) for name, key in SORT_KEYS.items()}
+        self._folders = folders_of(replica.state.members)
+        self._orders["node"] = SortIndex(replica, clock, self._node_key)
         self._search = SearchIndex(replica, clock)
         self.version = 0
         """Increases with every change of the state."""
@@ -607,6 +609,13 @@ class TaskIndex:
         self._search.follow(applied)
         for order in self._orders.values():
             order.follow(applied)
+        if applied is None or applied.members_changed:
+            self._folders = folders_of(self._replica.state.members)
+            self._orders["node"].follow(None)
+
+    def _node_key(self, task: Task) -> Key:
+        node = folder.members[0].id if (folder := self._folders.get(_moved_to(task))) else task.node
+        return _group_key("" if task.state is TaskState.PENDING else node or "", task)
 
 
 def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
