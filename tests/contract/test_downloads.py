@@ -7,18 +7,17 @@ from typing import Protocol
 
 import pytest
 
-from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.task import MAX_FILES, FileEntry
 from ariacluster_node.storage.interface import (
     DownloadStorage,
+    Listing,
     OpenRequest,
-    Partial,
-    PartialFile,
     PublishRequest,
     Receipt,
 )
-from ariacluster_node.storage.published_files import FileList
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.transfer import Transfer
 from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.single_calls import discard, publish
@@ -67,8 +66,7 @@ class FakeBench:
 
 class RealBench:
     def __init__(self, root: Path) -> None:
-        self.files = FileList(root.with_suffix(".sqlite"))
-        self.folders: LocalDownloadStorage = LocalDownloadStorage(root, NODE, published=self.files)
+        self.folders: LocalDownloadStorage = LocalDownloadStorage(root, NODE, root.parent)
         self._data: dict[str, Path] = {}
 
     async def put(self, task_id: str, path: str, data: bytes = b"x") -> None:
@@ -104,7 +102,7 @@ def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
         return
     bench = RealBench(tmp_path / "downloads")
     yield bench
-    bench.files.close()
+    bench.folders.close()
 
 
 async def test_new_folder_is_empty(bench: Bench) -> None:
@@ -146,7 +144,6 @@ async def test_fresh_folder_is_empty(bench: Bench) -> None:
 async def test_publish_moves_all_files_and_returns_their_paths(bench: Bench) -> None:
     await bench.put(A, "film.mkv", b"12345")
     await bench.put(A, "album/01 é.flac", b"123")
-    await bench.put(A, "[METADATA]album", b"meta")
     receipt = await publish(bench.folders, A, 3, "media/new")
     assert bench.published() == {"media/new/film.mkv": b"12345", "media/new/album/01 é.flac": b"123"}
     assert receipt.attempt == 3
@@ -186,7 +183,7 @@ async def test_many_tasks_publish_the_same_name_at_once(bench: Bench) -> None:
     for task in tasks:
         await bench.put(task, "same.bin", task.encode())
     receipts = await asyncio.gather(*(publish(bench.folders, task, 1, "d") for task in tasks))
-    where = {receipt.result.files[0].path: task.encode() for receipt, task in zip(receipts, tasks, strict=True)}
+    where = {receipt.paths[0]: task.encode() for receipt, task in zip(receipts, tasks, strict=True)}
     assert bench.published() == where and len(where) == 20
 
 
@@ -195,14 +192,6 @@ async def test_control_files_are_not_published(bench: Bench) -> None:
     await bench.put(A, "kept.iso.aria2")  # force-save keeps it
     await publish(bench.folders, A, 1, "")
     assert list(bench.published()) == ["kept.iso"]
-
-
-async def test_partial_file_of_an_earlier_attempt_is_not_published(bench: Bench) -> None:
-    await bench.put(A, "old-name.iso")
-    await bench.put(A, "old-name.iso.aria2")
-    await bench.put(A, "new-name.iso")
-    await publish(bench.folders, A, 2, "")
-    assert list(bench.published()) == ["new-name.iso"]
 
 
 async def test_long_file_list_is_counted_and_truncated(bench: Bench) -> None:
@@ -217,10 +206,9 @@ async def test_sync_is_optional_and_changes_nothing(bench: Bench) -> None:
     await bench.put(A, "album/01.flac", b"123")
     await bench.folders.sync(PublishRequest(A, 1, ""))
     assert bench.staged_files(A) == {"album/01.flac"}
-    await bench.put(A, "album/02.flac", b"123")
     await publish(bench.folders, A, 1, "")
     await bench.folders.sync(PublishRequest(A, 1, ""))
-    assert set(bench.published()) == {"album/01.flac", "album/02.flac"}
+    assert set(bench.published()) == {"album/01.flac"}
 
 
 async def test_single_file_gets_the_name_of_its_server(bench: Bench) -> None:
@@ -273,30 +261,15 @@ async def test_discard_keeps_published_files(bench: Bench) -> None:
     await discard(bench.folders, A)
     assert await bench.folders.list_staging() == {}
     assert list(bench.published()) == ["d/a"]
-    assert not await bench.folders.is_intact(A), "it is forgotten"
 
 
-async def test_delete_removes_only_published_files_of_the_task(bench: Bench) -> None:
-    for task in (A, B):
-        await bench.put(task, "a/1")
-        await publish(bench.folders, task, 1, "d")
-        await discard(bench.folders, task)
-    assert sorted(bench.published()) == ["d/a.1/1", "d/a/1"]
-    assert await bench.folders.delete_files([A]) == [None]
-    assert sorted(bench.published()) == ["d/a.1/1"]
-    assert await bench.folders.delete_files([A, B]) == [None, None]
-    assert bench.published() == {}
-
-
-async def test_edited_file_is_detected_and_not_deleted(bench: Bench) -> None:
+async def test_edited_file_is_detected(bench: Bench) -> None:
     await bench.put(A, "notes")
     await bench.put(A, "film")
     await publish(bench.folders, A, 1, "")
     assert await bench.folders.is_intact(A)
     bench.edit("notes")
     assert not await bench.folders.is_intact(A)
-    assert await bench.folders.delete_files([A]) == [None]
-    assert bench.published() == {"notes": b"edited"}
 
 
 async def test_discard_of_an_unknown_task_does_nothing(bench: Bench) -> None:
@@ -312,8 +285,7 @@ async def test_leftovers_of_another_attempt_are_cleared_first(bench: Bench, atte
     await bench.put(A, "v1.iso")
     await publish(bench.folders, A, 2, "")
     await bench.put(A, "v2.iso")
-    with pytest.raises(Unavailable, match="another attempt"):
-        await publish(bench.folders, A, attempt, "")
+    assert (await publish(bench.folders, A, attempt, "")).attempt == 2
     await bench.folders.open(A, discard_existing=True)
     await bench.put(A, "v2.iso")
     await publish(bench.folders, A, attempt, "")
@@ -325,27 +297,18 @@ async def test_leftovers_of_another_attempt_are_cleared_first(bench: Bench, atte
 MIB = 1 << 20
 HALF = b"h" * MIB + bytes(MIB) + b"i" * MIB
 CONTROL = control_file(5 * MIB, have=(0, 2))
-PARTIAL = Partial(
-    files=(
-        PartialFile("a.iso", len(HALF), ((0, len(HALF)),)),
-        PartialFile("a.iso.aria2", len(CONTROL), ((0, len(CONTROL)),)),
-    )
-)
-DATA, CONTROL_OF_IT = PARTIAL.files
 
 
-async def carry(bench: Bench, source: str, target: str, *, but: str = "") -> Partial:
-    """Copy a partial download as the receiving node does, omitting the data of the file `but`."""
-    partial = await bench.folders.describe_partial(source)
-    assert partial
-    await bench.folders.begin_receiving(target, partial)
-    for file in partial.files:
-        for start, length in file.segments:
-            for at in range(start, start + length, 300_000):
-                part = await bench.folders.read(source, file, at, min(300_000, start + length - at))
-                if file.path != but:
-                    await bench.folders.write(target, file, at, part)
-    return partial
+async def describe(bench: Bench, task: str) -> Listing | None:
+    source = await bench.folders.partial_source(task)
+    return await source.listing() if source else None
+
+
+async def carry(bench: Bench, sender: str, receiver: str) -> Listing:
+    """Fetch a partial download as the receiving node does."""
+    source = await bench.folders.partial_source(sender)
+    assert source
+    return await Transfer(source, await bench.folders.begin_receiving(receiver)).run()
 
 
 async def put_half(bench: Bench, task: str) -> None:
@@ -354,16 +317,16 @@ async def put_half(bench: Bench, task: str) -> None:
 
 
 async def test_nothing_is_resumable_without_control_files(bench: Bench) -> None:
-    assert await bench.folders.describe_partial(A) is None
+    assert await describe(bench, A) is None
     await bench.folders.open(A, discard_existing=False)
-    assert await bench.folders.describe_partial(A) is None
+    assert await describe(bench, A) is None
     await bench.put(A, "lost.iso", b"1")
     await bench.put(A, "orphan.aria2", CONTROL)
     await bench.put(A, "young.iso", b"1")
     await bench.put(A, "young.iso.aria2", b"")
     await bench.put(A, "empty.iso", b"")
     await bench.put(A, "empty.iso.aria2", CONTROL)
-    assert await bench.folders.describe_partial(A) is None
+    assert await describe(bench, A) is None
 
 
 async def test_resumable_files_are_listed_with_control_files_last(bench: Bench) -> None:
@@ -374,7 +337,7 @@ async def test_resumable_files_are_listed_with_control_files_last(bench: Bench) 
     await bench.put(A, "torrent.aria2", control_file(6, piece=4, have=(0,)))
     await bench.put(A, "pack/half", b"12345")
     await bench.put(A, "pack/half.aria2", control_file(8, piece=4, have=(0,)))
-    partial = await bench.folders.describe_partial(A)
+    partial = await describe(bench, A)
     assert partial
     assert [file.path for file in partial.files] == [
         *("a.iso", "pack/half", "torrent/b", "torrent/disc 1/\N{LATIN SMALL LETTER E WITH ACUTE}"),
@@ -398,7 +361,7 @@ async def test_name_of_a_single_resumable_file_is_returned(bench: Bench) -> None
     assert await bench.folders.current_file_name(B) is None, "it lies in a folder"
     await bench.put(C, "c.iso", b"1234")
     await bench.put(C, "c.iso.aria2", control_file(6, piece=4, have=(0,), info_hash=bytes(20)))
-    assert await bench.folders.describe_partial(C) is not None
+    assert await describe(bench, C) is not None
     assert await bench.folders.current_file_name(C) is None, "its URL leads to the torrent"
 
 
@@ -410,7 +373,7 @@ async def test_partial_download_is_transferred(bench: Bench) -> None:
     await bench.folders.finish_receiving(B, partial)
     for path in ("a.iso", "a.iso.aria2", "torrent/disc 1/a", "torrent.aria2"):
         assert bench.bytes_of(B, path) == bench.bytes_of(A, path)
-    assert await bench.folders.describe_partial(B) == await bench.folders.describe_partial(A)
+    assert await describe(bench, B) == await describe(bench, A)
     await bench.folders.open(B, discard_existing=False)
     assert bench.staged_files(B) == bench.staged_files(A), "it resumes with all received data"
     assert set(await bench.folders.list_staging()) == {A, B}
@@ -424,79 +387,34 @@ async def test_receiving_empties_the_folder_first(bench: Bench) -> None:
     assert bench.staged_files(B) == {"a.iso", "a.iso.aria2"}
 
 
-@pytest.mark.parametrize("missing", ["a.iso", "a.iso.aria2"])
-async def test_incompletely_received_file_is_not_resumed(bench: Bench, missing: str) -> None:
+async def test_unfinished_transfer_leaves_nothing_to_resume(bench: Bench) -> None:
     await put_half(bench, A)
-    partial = await carry(bench, A, B, but=missing)
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.finish_receiving(B, partial)
-    assert await bench.folders.describe_partial(B) is None
+    listing = await carry(bench, A, B)
+    assert await describe(bench, B) is None
     await bench.folders.open(B, discard_existing=False)
+    with pytest.raises(Unavailable):
+        await bench.folders.finish_receiving(B, listing)
     assert bench.staged_files(B) == set()
-    await bench.folders.finish_receiving(B, await carry(bench, A, B))  # from the start
-    assert await bench.folders.describe_partial(B)
-
-
-async def test_interrupted_transfer_leaves_nothing_to_resume(bench: Bench) -> None:
-    await bench.folders.begin_receiving(A, PARTIAL)
-    await bench.folders.write(A, DATA, 0, HALF)
-    await bench.folders.write(A, CONTROL_OF_IT, 0, CONTROL)
-    assert await bench.folders.describe_partial(A) is None
-    await bench.folders.open(A, discard_existing=False)
-    assert bench.staged_files(A) == set()
-    with pytest.raises(Unavailable, match=r"."):  # late blocks must not reach aria2's files
-        await bench.folders.write(A, DATA, 0, HALF)
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.finish_receiving(A, PARTIAL)
 
 
 async def test_discard_ends_a_transfer(bench: Bench) -> None:
-    await bench.folders.begin_receiving(A, PARTIAL)
-    await discard(bench.folders, A)
-    assert await bench.folders.list_staging() == {}
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.write(A, DATA, 0, HALF)
-
-
-async def test_only_announced_files_and_ranges_are_written(bench: Bench) -> None:
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.write(A, DATA, 0, b"x")
-    await bench.folders.begin_receiving(A, PARTIAL)
-    other = PartialFile("b.iso", 9, ((0, 9),))
-    for file, offset in ((DATA, len(HALF)), (DATA, -1), (other, 0)):
-        with pytest.raises(Unavailable, match=r"."):
-            await bench.folders.write(A, file, offset, b"x")
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.finish_receiving(A, Partial(files=(other,)))
+    await put_half(bench, A)
+    listing = await carry(bench, A, B)
+    await discard(bench.folders, B)
+    with pytest.raises(Unavailable):
+        await bench.folders.finish_receiving(B, listing)
+    assert set(await bench.folders.list_staging()) == {A}
 
 
 async def test_reading_missing_data_fails(bench: Bench) -> None:
-    with pytest.raises(Unavailable, match=r"."):
-        await bench.folders.read(A, DATA, 0, 1)
     await put_half(bench, A)
-    assert await bench.folders.read(A, DATA, MIB - 1, 2) == b"h\0"
-    assert await bench.folders.read(A, DATA, len(HALF) - 1, 1) == b"i"
-    for file, offset, length in (
-        *((DATA, len(HALF), 1), (DATA, -1, 1), (DATA, 0, -1)),
-        *((PartialFile("b.iso", 9, ()), 0, 1), (PartialFile("../a.iso", len(HALF), ()), 0, 1)),
-    ):
-        with pytest.raises(Unavailable, match=r"."):
-            await bench.folders.read(A, file, offset, length)
-
-
-@pytest.mark.parametrize("path", ["../x", "/x", "a/../../x", "", ".", "a//x", "a/", "a\0b"])
-async def test_path_cannot_escape_the_folder(bench: Bench, path: str) -> None:
-    files = (PartialFile(path, 1, ((0, 1),)), PartialFile(f"{path}.aria2", 1, ((0, 1),)))
-    with pytest.raises(InvalidInput, match=r"."):
-        await bench.folders.begin_receiving(A, Partial(files=files))
-    assert await bench.folders.list_staging() == {}
-
-
-async def test_transfer_that_is_not_resumable_is_refused(bench: Bench) -> None:
-    for files in ((), (DATA,), (CONTROL_OF_IT,), (DATA, DATA, CONTROL_OF_IT)):
-        with pytest.raises(InvalidInput, match=r"."):
-            await bench.folders.begin_receiving(A, Partial(files=files))
-    assert await bench.folders.list_staging() == {}
+    source = await bench.folders.partial_source(A)
+    assert source
+    assert await source.read(1, MIB - 1, 2) == b"h\0"
+    assert await source.read(1, len(HALF) - 1, 2) == b"i"
+    for number, offset in ((1, len(HALF)), (0, 0), (3, 0)):
+        with pytest.raises(AriaClusterError):
+            await source.read(number, offset, 1)
 
 
 async def test_batch_open_publish_and_discard(bench: Bench) -> None:

@@ -1,74 +1,183 @@
-"""Contract of `PeerClient` for the files of completed tasks: the fake, and HTTP."""
+"""Contract of `PeerClient` for the files of other nodes: the fake, and HTTP."""
 
+import asyncio
 import hashlib
-from collections.abc import AsyncIterator
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable
 
+import aiohttp
 import pytest
+from aiohttp import web
+from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady
-from ariacluster.domain.task import FileEntry, Result
-from ariacluster_node.cluster.peer_client import FileRange, HttpPeerClient, PeerClient
-from ariacluster_node.state.commands import Assign, Complete, Start, Submit
+from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.protocol import routes
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, HttpPeerClient, PeerClient
+from ariacluster_node.cluster.peer_messages import peer_token
+from ariacluster_node.files.peer_transfers import PeerSource, TransferServer
+from ariacluster_node.state.commands import Assign, Move, Start, Submit
+from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.transfer import PIECE_BYTES, Transfer
+from ariacluster_node.worker.handoff import HandoffSource
+from tests.support.control_file import control_file
+from tests.support.fakes.download_storage import MemoryIncoming
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite
 from tests.support.servers.serving import port_of, served
 
-A = "a" * 16
-FILES = {"film": b"0123456789", "edited": b"first"}
+A, B = "a" * 16, "b" * 16
+KEY = bytes.fromhex(WELCOME.key)
+DATA = bytes(n % 251 for n in range(300_000))
+CONTROL = control_file(len(DATA) * 2, piece=1 << 14, have=tuple(range(18)))
 
 
-class Peer(NamedTuple):
-    client: PeerClient
-    address: str
+FILES = {"film.mkv": DATA, "film.mkv.aria2": CONTROL}
+PARTIAL = FilesRef(A, FilesKind.PARTIAL, "2")
+
+
+class Peer:
+    """Node `a` has a part of a task that was moved to `b` as attempt 2. `client` is that of `b`.
+
+    `busy`: tasks that the aria2c of `a` still writes.
+    """
+
+    def __init__(self, site: FakeSite) -> None:
+        self.site = site
+        self.node = site.nodes["a"]
+        self.busy: set[str] = set()
+        self.client: PeerClient = site.peers
+        self.address = self.node.api_address
+        self.stop: Callable[[], Awaitable[None]] = self._cut_off
+
+    async def _cut_off(self) -> None:
+        self.site.peers.unreachable.add(self.address)
+
+    async def listing(self, ref: FilesRef = PARTIAL) -> Listing:
+        return await self.client.fetch_listing(self.address, ref)
+
+    async def read(self, number: int, offset: int, length: int, ref: FilesRef = PARTIAL) -> bytes:
+        return await self.client.read_data(self.address, ref, number, offset, length)
+
+    async def all_raise(self, error: type[Exception], ref: FilesRef = PARTIAL) -> None:
+        for request in (self.listing(ref), self.read(1, 0, 1, ref), self.client.fetch_digests(self.address, ref, 1, 0)):
+            with pytest.raises(error) as raised:
+                await request
+            assert raised.type is error, "a subclass would have another meaning"
+
+    async def stored(self) -> FilesRef:
+        """Let the node publish two files, of which the user edits the first."""
+        receipt = await self.node.publish(B, {"edited": b"first", "film": b"0123456789"})
+        (self.node.download_folder / "edited").write_bytes(b"first!")
+        return FilesRef(B, FilesKind.STORED, receipt.result.manifest)
 
 
 @pytest.fixture(params=["fake", "http"])
 async def peer(request: pytest.FixtureRequest) -> AsyncIterator[Peer]:
-    """A node that has published `FILES`. The user has edited the second one since."""
     site = FakeSite()
-    [node] = await site.up("a")
-    node.publish(A, FILES)
-    (node.download_folder / "edited").write_bytes(b"first!")
-    result = Result(total_bytes=15, file_count=2, files=tuple(FileEntry(path, len(FILES[path])) for path in FILES))
-    await site.commit(Submit(A, SPEC), Assign(A, 1, node.me.id, ""), Start(A, 1), Complete(A, 1, result))
+    source, target = await site.up("ab")
+    await site.commit(
+        Submit(A, SPEC), Assign(A, 1, source.me.id, ""), Start(A, 1), Move(A, 2, target.me.id, "", transfer=True)
+    )
+    peer = Peer(site)
+    data = await source.disk.open(A, discard_existing=True)
+    for name, content in FILES.items():
+        (data / name).write_bytes(content)
+    sources = dict.fromkeys((FilesKind.STORED, FilesKind.PROVEN), source.copy_keeper.source)
+    sources[FilesKind.PARTIAL] = HandoffSource(source.replica, source.disk, peer.busy.__contains__).source
+    source.transfer_server = TransferServer(source.replica, source.bandwidth, sources, source.copy_keeper.pass_on)
     if request.param == "fake":
-        yield Peer(site.peers, node.api_address)
+        yield peer
         return
-    async with served(node.create_app()) as runner:
-        client = HttpPeerClient()
-        client.key = bytes.fromhex(WELCOME.key)
+    async with served(source.create_app(), handler_cancellation=True) as runner:
+        peer.client = client = HttpPeerClient()
+        peer.address, peer.stop, client.key = f"127.0.0.1:{port_of(runner)}", runner.cleanup, KEY
         await client.start()
-        yield Peer(client, f"127.0.0.1:{port_of(runner)}")
+        yield peer
         await client.stop()
 
 
-async def test_files_are_listed_with_their_numbers(peer: Peer) -> None:
-    listing = await peer.client.fetch_files(peer.address, A)
-    assert [(file.index, file.path, file.length) for file in listing.files] == [(1, "film", 10), (2, "edited", 5)]
+async def test_partial_download_arrives_with_every_byte(peer: Peer) -> None:
+    host, _, port = peer.address.rpartition(":")
+    member = replace(peer.node.me, address=host, port=int(port))
+    incoming = MemoryIncoming()
+    listing = await Transfer(PeerSource(peer.client, lambda: (PARTIAL, [member])), incoming).run()
+    assert {file.path: incoming.files[number] for number, file in enumerate(listing.files, 1)} == FILES
+    assert await peer.read(1, 1000, 65_536) == DATA[1000 : 1000 + 65_536]
 
 
-async def test_unknown_task_has_no_list(peer: Peer) -> None:
-    with pytest.raises(NotFound):
-        await peer.client.fetch_files(peer.address, "b" * 16)
+async def test_source_is_not_ready_while_aria2c_writes(peer: Peer) -> None:
+    await peer.listing()
+    peer.busy.add(A)
+    await peer.all_raise(NotReady)
 
 
-async def test_range_is_read_and_hashed(peer: Peer) -> None:
-    part = FileRange(A, 1, 3, 4)
-    assert await peer.client.read_file(peer.address, part) == b"3456"
-    assert await peer.client.file_digest(peer.address, part) == hashlib.sha256(b"3456").hexdigest()
+async def test_source_is_not_ready_before_it_applies_the_attempt(peer: Peer) -> None:
+    await peer.all_raise(NotReady, PARTIAL._replace(version="3"))
+    await peer.all_raise(NotReady, PARTIAL._replace(task_id=B))
 
 
-@pytest.mark.parametrize(
-    ("part", "error"),
-    [
-        pytest.param(FileRange(A, 1, 8, 3), InvalidInput, id="beyond the end"),
-        pytest.param(FileRange(A, 1, 0, 0), InvalidInput, id="empty"),
-        pytest.param(FileRange(A, 2, 0, 1), Conflict, id="changed file"),
-        pytest.param(FileRange(A, 3, 0, 1), NotFound, id="unknown file"),
-        pytest.param(FileRange("b" * 16, 1, 0, 1), NotReady, id="unknown task"),
-    ],
-)
-async def test_unusable_range_is_refused(peer: Peer, part: FileRange, error: type[AriaClusterError]) -> None:
-    for call in (peer.client.read_file, peer.client.file_digest):
-        with pytest.raises(error):
-            await call(peer.address, part)
+async def test_superseded_attempt_finds_nothing(peer: Peer) -> None:
+    await peer.listing()
+    await peer.site.commit(Move(A, 3, peer.node.me.id, "", transfer=True))
+    await peer.all_raise(NotFound)
+
+
+async def test_stopped_source_is_unavailable(peer: Peer) -> None:
+    await peer.listing()
+    await peer.stop()
+    await peer.all_raise(Unavailable)
+
+
+async def test_stored_files_are_listed_read_and_hashed(peer: Peer) -> None:
+    ref = await peer.stored()
+    assert [(file.path, file.size) for file in (await peer.listing(ref)).files] == [("edited", 5), ("film", 10)]
+    assert await peer.read(2, 3, 4, ref) == b"3456"
+    assert await peer.client.fetch_digests(peer.address, ref, 2, 0) == hashlib.sha256(b"0123456789").digest()
+    await peer.all_raise(NotFound, ref._replace(version="unknown"))
+
+
+async def test_changed_file_is_neither_sent_nor_proven(peer: Peer) -> None:
+    ref = await peer.stored()
+    with pytest.raises(Conflict):
+        await peer.read(1, 0, 1, ref)
+    await peer.all_raise(Conflict, ref._replace(kind=FilesKind.PROVEN, folder=peer.node.disk.files.folder))
+
+
+async def test_range_outside_of_the_files_is_refused(peer: Peer) -> None:
+    for ref in (PARTIAL, await peer.stored()):
+        for offset, length in ((0, 0), (0, PIECE_BYTES + 1), (len(DATA), 1)):
+            with pytest.raises(InvalidInput):
+                await peer.read(2, offset, length, ref)
+        with pytest.raises(NotFound):
+            await peer.read(3, 0, 1, ref)
+
+
+@pytest.mark.parametrize("peer", ["http"], indirect=True)
+async def test_client_without_the_cluster_key_is_refused(peer: Peer) -> None:
+    assert isinstance(peer.client, HttpPeerClient)
+    for key in (None, b"another"):
+        peer.client.key = key
+        await peer.all_raise(Forbidden)
+
+
+@pytest.mark.parametrize("peer", ["http"], indirect=True)
+async def test_invalid_query_is_a_bad_request(peer: Peer) -> None:
+    url = f"http://{peer.address}{routes.PEER_DATA.format(id=A, index=1)}"
+    good = {"kind": "partial", "version": "2", "offset": "0", "length": "1"}
+    async with aiohttp.ClientSession(headers={routes.PEER_KEY: peer_token(KEY, peer.address)}) as session:
+        for bad in ({}, {"kind": "x"}, {"offset": "-2"}, {"offset": "²"}, {"offset": "9" * 30}, {"length": ""}):
+            async with session.get(url, params=good | bad) as response:
+                assert response.status == (400 if bad else 200), bad
+
+
+@pytest.mark.parametrize("peer", ["http"], indirect=True)
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_unreadable_or_truncated_answer_is_unavailable_at_once(peer: Peer, is_cut: bool) -> None:
+    async def nonsense(request: web.Request) -> web.Response:
+        response = web.Response(body=b"\xc1\xc1", headers={"Content-Length": "32"} if is_cut else {})
+        response.force_close()
+        return response
+
+    app = web.Application()
+    app.router.add_get("/{tail:.*}", nonsense)
+    async with served(app) as runner, asyncio.timeout(20):  # shorter than the client's own timeout
+        peer.address = f"127.0.0.1:{port_of(runner)}"
+        await peer.all_raise(Unavailable)

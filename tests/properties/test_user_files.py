@@ -66,7 +66,7 @@ from ariacluster_node.worker.reconcile import (
     plan,
 )
 from tests.support.control_file import control_file
-from tests.unit.storage.test_staging import Fuse, PowerLoss, write
+from tests.unit.storage.steps import Fuse, PowerLoss, write
 
 TASKS = ("00000000000000aa", "00000000000000bb")
 DIRS = ("", "media", "disk/new")

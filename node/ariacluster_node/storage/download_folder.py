@@ -157,7 +157,7 @@ class DownloadFolder:
         Raises `Unavailable` if that disk is away; unless it `may_be_new`, also if another one is mounted over it.
         """
         self.require_marker()
-        real = Path(os.path.realpath(self.root / dir)) if dir else None
+        real = Path(os.path.realpath(self.root / dir)) if dir and "\0" not in dir else None
         if real is None or not real.is_relative_to(inside := self.root.resolve()):
             return ""
         known, top, is_new, above = self._disks(), "", False, inside

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import secrets
+import stat
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -49,16 +50,23 @@ class _Mark(msgspec.Struct, frozen=True):
     boot: str = ""
 
 
+class _Sync(msgspec.Struct):
+    """The fsync of one download. A failure is remembered, because Linux reports a lost write only once."""
+
+    is_done: bool = False
+    has_failed: bool = False
+
+
 class FinishedDownloads:
-    """Publishes the downloads of one node. Blocking, except for `copy_to_disk`. The caller holds the locks of the tasks."""
+    """Publishes the downloads of one node. Blocking, except for `copy_to_disk`. The caller holds the locks of the tasks, except
+    for that and `sync`, which take long."""
 
     def __init__(self, folder: DownloadFolder, manifests: Manifests, publisher: Publisher) -> None:
         self._folder = folder
         self._manifests = manifests
         self._publisher = publisher
         self._warned: set[str] = set()
-        self._is_synced: dict[str, bool] = {}
-        """False if the task's fsync has failed: Linux reports a lost write only once."""
+        self._syncs: dict[str, _Sync] = {}
         self._copied: dict[str, tuple[Path, Listing]] = {}
         """The folder on another disk that has the task's files, and their digests."""
 
@@ -69,11 +77,11 @@ class FinishedDownloads:
         return next((self._manifests.get(head.id) for head in own), None)
 
     def has_lost_data(self, task_id: str) -> bool:
-        return self._is_synced.get(task_id) is False
+        return self._syncs.get(task_id, _Sync()).has_failed
 
     def forget(self, task_id: str) -> None:
         """Forget everything about the task's data, because it changes."""
-        self._is_synced.pop(task_id, None)
+        self._syncs.pop(task_id, None)
         self._copied.pop(task_id, None)
         with suppress(FileNotFoundError, NotADirectoryError):
             os.unlink(self._folder.of_task(task_id) / _COMPLETE)
@@ -99,7 +107,8 @@ class FinishedDownloads:
             return False
         files = self._files_of(request)
         self._mark_complete(request, files, _boot_id())
-        self._sync(request.task_id, files)
+        if self._sync(request.task_id, files) is not self._syncs.get(request.task_id):
+            return False  # the folder has been opened or discarded meanwhile
         self._mark_complete(request, files)
         return True
 
@@ -158,7 +167,7 @@ class FinishedDownloads:
             raise Unavailable("storage.no_files", id=request.task_id, folder=self._folder.root)
         staged = self._files_of(request)
         self._sync(request.task_id, staged)
-        sizes = [os.lstat(data / file.path).st_size for file in staged]
+        sizes = [_size_of(data / file.path) for file in staged]
         digests = [b""] * len(staged)
         if copied := self._copied.get(request.task_id):
             digests = [file.digests for file in copied[1].files]
@@ -190,9 +199,8 @@ class FinishedDownloads:
     ) -> Manifest:
         folder = self._folder.of_task(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
-        if (copied := self._copied.pop(request.task_id, None)) and copied[0].parent == self._folder.staging_for(
-            request.dir
-        ):
+        copied = self._copied.pop(request.task_id, None)
+        if copied and copied[0].parent == self._folder.staging_for(request.dir):
             folder = copied[0]
             staged = {number: folder / str(number) for number in staged}
         elif request.seeding:
@@ -235,21 +243,27 @@ class FinishedDownloads:
         with suppress(OSError):  # go on if the disk is full: the mark only matters if the node stops now
             path.write_bytes(mark) if boot else write_durably(path, mark)
 
-    def _sync(self, task_id: str, files: Sequence[StagedFile]) -> None:
+    def _sync(self, task_id: str, files: Sequence[StagedFile]) -> _Sync:
         """Sync the files once: doing that again takes seconds if they are many."""
-        folder = self._folder.of_task(task_id)
-        if task_id not in self._is_synced:
-            try:
+        folder, state = self._folder.of_task(task_id), self._syncs.setdefault(task_id, _Sync())
+        try:
+            if state.has_failed:
+                raise Unavailable("storage.sync_failed", id=task_id)
+            if not state.is_done:
                 for path in (*(file.path for file in files), *{os.path.dirname(file.path) for file in files} - {""}):
                     sync_path(folder / DATA / path)
-            except OSError:
-                self._is_synced[task_id] = False
-                remove(folder / _COMPLETE)
-                raise
-            self._is_synced[task_id] = True
-        if not self._is_synced[task_id]:
+        except (OSError, Unavailable):
+            state.has_failed = True
             remove(folder / _COMPLETE)
-            raise Unavailable("storage.sync_failed", id=task_id)
+            raise
+        state.is_done = True
+        return state
+
+
+def _size_of(path: Path) -> int:
+    if not stat.S_ISREG((status := path.lstat()).st_mode):
+        raise Unavailable("storage.special_file", path=path)
+    return status.st_size
 
 
 def _boot_id() -> str:

@@ -141,9 +141,8 @@ class Manifests:
 
     def get(self, manifest_id: str) -> Manifest | None:
         with self.current():
-            rows = self._query("SELECT data FROM manifests WHERE id = ? AND task != ''", manifest_id)
-            files = self._query("SELECT data FROM files WHERE id = ? ORDER BY number", manifest_id)
-        return replace(_decode_head(rows[0][0]), files=tuple(_decode_file(one) for (one,) in files)) if rows else None
+            is_known = self._query("SELECT 1 FROM manifests WHERE id = ? AND task != ''", manifest_id)
+            return self._load(manifest_id) if is_known else None
 
     def heads_of(self, task_id: str) -> list[Manifest]:
         """Return the task's manifests without their files. It has several if several attempts have published files here."""
@@ -178,7 +177,7 @@ class Manifests:
         """Write the manifest with the digests that the index has got since it was saved."""
         with self.current():
             if self._query("SELECT 1 FROM manifests WHERE id = ? AND NOT is_hashed", manifest_id):
-                self.save(list(filter(None, [self.get(manifest_id)])))
+                self.save([self._load(manifest_id)])
 
     def save(self, manifests: Sequence[Manifest]) -> None:
         """Write the manifests durably, with one fsync."""
@@ -190,11 +189,14 @@ class Manifests:
             size = self._append(own or self._new_name(), stamped)
             self._read_journals()
             if size > self._max_bytes:
-                live = self._query("SELECT total(bytes) FROM manifests WHERE writer = ? AND task != ''", self._node)
-                self._max_bytes = 3 * live[0][0] + MIN_JOURNAL_BYTES
+                # A forgotten manifest would come back from an older line in another node's journal.
+                is_shared = bool(self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*"))
+                query = "SELECT id, bytes FROM manifests WHERE writer = ? AND (task != '' OR ?)"
+                live = dict(self._query(query, self._node, is_shared))
+                self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES
                 if size > self._max_bytes:
                     with suppress(OSError):  # the disk may be full, and the old journal is as good
-                        self._compact()
+                        self._compact(live)
 
     def forget(self, manifest_ids: Iterable[str]) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
@@ -208,7 +210,7 @@ class Manifests:
             for manifest in forgotten:
                 for other, number in () if manifest.moves else self._query(query, manifest.id):
                     earlier.setdefault(other, set()).add(number)
-            changed = [without_claims(one, earlier[one.id]) for one in filter(None, map(self.get, earlier))]
+            changed = [without_claims(self._load(other), numbers) for other, numbers in earlier.items()]
             self.save([*changed, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
 
     def close(self) -> None:
@@ -245,6 +247,11 @@ class Manifests:
         with self.current():
             assert self._connection is not None
             return self._connection.execute(query, values).fetchall()
+
+    def _load(self, manifest_id: str) -> Manifest:
+        [(head,)] = self._query("SELECT data FROM manifests WHERE id = ?", manifest_id)
+        files = self._query("SELECT data FROM files WHERE id = ? ORDER BY number", manifest_id)
+        return replace(_decode_head(head), files=tuple(_decode_file(one) for (one,) in files))
 
     def _read_journals(self) -> None:
         offsets = dict(self._query("SELECT name, offset FROM journals"))
@@ -301,13 +308,13 @@ class Manifests:
                 sync_path(self._journals)
             return journal.tell()
 
-    def _compact(self) -> None:
-        own = self._query("SELECT id FROM manifests WHERE writer = ? AND task != ''", self._node)
-        name = self._new_name()
-        self._append(name, filter(None, (self.get(manifest_id) for (manifest_id,) in own)))
+    def _compact(self, live: Iterable[str]) -> None:
+        self._append(self._new_name(), map(self._load, live))
         for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
             (self._journals / old).unlink(missing_ok=True)
-        self._query("DELETE FROM manifests WHERE task = ''")
+        self._query(
+            "DELETE FROM manifests WHERE task = '' AND writer = ?", self._node
+        )  # the journal has those that count
         self._read_journals()
 
 

@@ -78,7 +78,7 @@ class Publisher:
         """Run the renames of a batch, one step at a time for all, to share the fsyncs. A manifest may be one that an earlier
         try has left unfinished. Names are final only in the results. Raises `Unavailable` if all fail."""
         with as_unavailable("storage.cannot_write"):
-            self._manifests.save([manifest for manifest in planned if not manifest.stamp])
+            self._manifests.save(planned)  # also for a later try: its fsync may have failed
             changed: set[Path] = set()
             results = [attempt("storage.cannot_publish", self._run, manifest, changed) for manifest in planned]
             for folder in changed:
@@ -128,17 +128,18 @@ class Publisher:
                         files[number - 1] = replace(files[number - 1], path=path, claim=self._manifests.next_stamp())
                     moves[index] = replace(move, target=target)
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
+                claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
                 for number in move.staged:
                     with suppress(FileNotFoundError):
                         status = os.lstat(self._root / (file := files[number - 1]).path)
                         if (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
-                            files[number - 1] = replace(file, fingerprint=fingerprint_of(status), is_doubted=False)
+                            files[number - 1] = replace(
+                                file, claim=claim, fingerprint=fingerprint_of(status), is_doubted=False
+                            )
         except (OSError, Unavailable) as error:
             with suppress(OSError, Unavailable):
                 if isinstance(error, OSError) and error.errno == errno.EXDEV:
-                    self._folder.add_disk(
-                        manifest.dir
-                    )  # such as a folder with its own quota; the next try copies the files
+                    self._folder.add_disk(manifest.dir)  # it may have its own quota; the next try copies the files
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
             raise
         return replace(manifest, files=tuple(files), moves=())
@@ -278,36 +279,23 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
             return True
         if error.errno not in _NO_LINKS | {errno.EEXIST}:
             raise
-    if _is_same_file(source, target):  # linked before a crash
-        source.unlink()
-        return True
-    if os.path.lexists(target) and not (reserved and _is_placeholder(source, target)):
-        return False
-    if is_folder:
-        try:
-            target.mkdir()
-        except FileExistsError:
-            if not reserved:
-                return False
-        try:
-            os.rename(source, target)  # onto an empty folder only: POSIX refuses any other
-        except OSError as error:
-            if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOTDIR):
-                return False
-            with suppress(OSError):
-                target.rmdir()  # our placeholder
-            raise
-        return True
-    if not (reserved and os.path.lexists(target)):
-        try:
-            os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC))
-        except FileExistsError:
+    with suppress(FileNotFoundError):
+        if os.path.samestat(source.lstat(), target.lstat()):  # linked before a crash
+            source.unlink()
+            return True
+    try:
+        target.mkdir() if is_folder else target.touch(exist_ok=False)
+    except FileExistsError:
+        if not (reserved and _is_placeholder(source, target)):
             return False
     try:
         os.replace(source, target)
-    except OSError:
-        if _is_placeholder(source, target):  # our placeholder
-            target.unlink()
+    except OSError as error:
+        if error.errno in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOTDIR):  # a folder replaces only an empty one
+            return False
+        with suppress(OSError):
+            if _is_placeholder(source, target):
+                target.rmdir() if is_folder else target.unlink()
         raise
     return True
 
@@ -319,10 +307,3 @@ def _is_placeholder(source: Path, target: Path) -> bool:
     if target.is_dir():
         return not any(target.iterdir())
     return target.is_file() and target.stat().st_size == 0
-
-
-def _is_same_file(source: Path, target: Path) -> bool:
-    try:
-        return os.path.samestat(source.lstat(), target.lstat())
-    except FileNotFoundError:
-        return False

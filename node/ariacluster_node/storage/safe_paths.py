@@ -122,18 +122,12 @@ def _not_regular(root: Path, path: str) -> NotFound:
 
 def real_folder(path: Path) -> bool:
     """Return whether the folder exists. Raises `Unavailable` if `path` is a symlink or a file."""
-    return stat_folder(path) is not None
-
-
-def stat_folder(path: Path) -> os.stat_result | None:
-    """Return the status of the folder, or None if it is missing. Raises like `real_folder`."""
     try:
-        status = os.lstat(path)
+        if not stat.S_ISDIR(os.lstat(path).st_mode):
+            raise Unavailable("storage.not_a_folder", path=path)
     except FileNotFoundError:
-        return None
-    if not stat.S_ISDIR(status.st_mode):
-        raise Unavailable("storage.not_a_folder", path=path)
-    return status
+        return False
+    return True
 
 
 def list_tree(folder: Path) -> Iterator[os.DirEntry[str]]:

@@ -135,7 +135,7 @@ class LocalDownloadStorage:
 
     async def is_intact(self, task_id: str) -> bool:
         manifest = await in_thread("storage.cannot_read", self._finished.receipt_of, task_id)
-        return manifest is not None and not manifest.moves and not (await self.files.look(manifest.id)).faults
+        return manifest is not None and not manifest.moves and not (await self.files.check(manifest.id)).faults
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._discard)
@@ -225,7 +225,8 @@ class LocalDownloadStorage:
             return
         receipt = self._finished.receipt_of(task_id) if has_receipt else None
         if receipt and receipt.moves:
-            self._publisher.abandon(receipt)
+            with suppress(OSError):  # freeing space must not need any; the files count as missing either way
+                self._publisher.abandon(receipt)
         with self.files.unlinking(receipt.id) if receipt else nullcontext():
             for staging in reversed(self._folder.stagings()):
                 remove(staging / task_id)

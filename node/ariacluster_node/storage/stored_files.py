@@ -217,13 +217,19 @@ class StoredFiles:
         return LocalFile(await _read(open_file))
 
     def _look(self, manifest_id: str) -> Findings:
-        findings = Findings(self._manifests.files_of(manifest_id), {}, [])
+        findings, opened = Findings(self._manifests.files_of(manifest_id), {}, []), None
         for number, entry in findings.files.items():
-            with suppress(OSError, ValueError):  # the usual case takes one system call
-                if entry.claim and fingerprint_of(os.lstat(self._root / entry.path)) == entry.fingerprint:
+            folder = entry.path.rpartition("/")[0]
+            with suppress(OSError, ValueError):  # one system call is enough in a folder that is known not to lead out
+                if (
+                    folder == opened
+                    and entry.claim
+                    and fingerprint_of(os.lstat(self._root / entry.path)) == entry.fingerprint
+                ):
                     continue
             try:
                 with closing(self._open(entry)) as file:
+                    opened = folder
                     if not file.is_sure:
                         findings.unsure.append(number)
             except AriaClusterError as fault:
@@ -347,8 +353,9 @@ class StoredFiles:
         for folder in sorted(folders, key=lambda path: len(path.parts), reverse=True):
             while len(folder.parts) > depth and _remove_empty(self._root, folder):
                 folder = folder.parent
-            with suppress(FileNotFoundError, NotADirectoryError):
-                sync_path(self._root / folder)
+            with suppress(FileNotFoundError):
+                if (self._root / folder).is_dir():
+                    sync_path(self._root / folder)
         return kept
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
@@ -449,7 +456,7 @@ def _remove_empty(root: Path, path: PurePosixPath) -> bool:
     """Remove a folder, if it is empty. Return whether it is gone."""
     try:
         above, name = open_parent(root, str(path))
-    except (FileNotFoundError, NotADirectoryError, NotFound):
+    except (FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
         return False
     try:
         os.rmdir(name, dir_fd=above)

@@ -7,7 +7,7 @@ still running, and pass on what it has. No byte counts before its block has been
 import asyncio
 import hashlib
 import os
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import islice
@@ -30,7 +30,7 @@ PIECES_IN_FLIGHT = 2
 """The largest request, and how many are under way while one is written. An interruption loses no more than these."""
 
 MAX_MISMATCHES = 3
-"""Blocks that are fetched again before the transfer fails."""
+"""Blocks of one file that are fetched again before the transfer fails."""
 
 MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
 """Limits of a listing, and of each of its files."""
@@ -127,7 +127,7 @@ class Transfer:
 
         Raises the errors of the source, `Unavailable` if this disk fails, and `Mismatch` if blocks keep arriving damaged.
         """
-        mismatches = 0
+        mismatches: Counter[str] = Counter()
         while True:
             listing = await self._source.listing()
             if listing.files or listing.is_complete:  # a download has none while it is being published
@@ -139,8 +139,9 @@ class Transfer:
                         await self._fetch(listing.is_complete)
                 else:
                     await asyncio.sleep(FOLLOW_S)
-            except Mismatch:
-                if (mismatches := mismatches + 1) > MAX_MISMATCHES:
+            except Mismatch as mismatch:
+                mismatches[mismatch.message] += 1  # it names the file
+                if mismatches[mismatch.message] > MAX_MISMATCHES:
                     raise
                 self._source.distrust()
                 continue
@@ -161,12 +162,13 @@ class Transfer:
     async def _prepare(self, listing: Listing, numbers: Collection[int] | None) -> None:
         wanted = {n: file for n, file in enumerate(listing.files, 1) if numbers is None or n in numbers}
         known = {n: one for n, one in self._files.items() if n in wanted and one.file.size == wanted[n].size}
-        if new := {number: file for number, file in wanted.items() if number not in known}:
+        whole = wanted if listing.is_complete else {n: whole_file(file.path, file.size) for n, file in wanted.items()}
+        if new := {number: file for number, file in whole.items() if number not in known}:
             known |= {n: _Arriving(new[n], length) for n, length in (await self._incoming.prepare(new)).items()}
         for number, file in wanted.items():
             known[number].file, known[number].theirs = file, (0, file.digests)
         self._files = known
-        self.total = sum(file.length if listing.is_complete else file.size for file in wanted.values())
+        self.total = sum(file.length for file in whole.values())
         missing = (one.missing_bytes if listing.is_complete else one.file.size - one.length for one in known.values())
         self.completed = self.total - sum(missing)
         async with self._written:
@@ -307,7 +309,9 @@ class FolderSource:
         return self._listing
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
-        return await in_thread("storage.cannot_read", _read_file, self._folder, self._file(number).path, offset, length)
+        if offset >= (file := self._file(number)).size:
+            raise InvalidInput("peer.range", most=length, field="length")
+        return await in_thread("storage.cannot_read", _read_file, self._folder, file.path, offset, length)
 
     async def digests(self, number: int, first: int) -> bytes:
         file = self._file(number)

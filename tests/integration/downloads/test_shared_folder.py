@@ -60,7 +60,7 @@ async def test_nodes_share_a_folder_through_kills_and_restarts(tmp_path: Path) -
         assert names == {"same.bin", "same.1.bin", "same.2.bin", "3.bin", "4.bin", "5.bin"}
 
         def staged() -> list[Any]:
-            return list((share / ".ariacluster").glob("*/*"))
+            return list((share / ".ariacluster").glob("?" * 16 + "/*"))
 
         await until(lambda: not staged(), "no half-done file is left", timeout=20)
 

@@ -48,7 +48,7 @@ async def test_publish_to_a_folder_on_another_disk(tmp_path: Path) -> None:
         path = seen_by(cluster.nodes[0], disk)
         assert await asyncio.to_thread(is_served, path / "new" / "film.mkv", web.body(FILE))
         assert web.served[FILE] < 1.5 * SIZE, "it was fetched once"
-        assert os.listdir(path) == ["new"]
+        assert sorted(os.listdir(path)) == [".ariacluster", "new"]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount")
@@ -61,7 +61,7 @@ async def test_full_disk_only_delays_publishing(tmp_path: Path) -> None:
         _, made = await node.post("/tasks", {"url": web.url(FILE), "dir": "media"})
 
         async def explained() -> bool:
-            return "no room" in str((await task(cluster, made["id"]))["reason"])
+            return "too full" in str((await task(cluster, made["id"]))["reason"])
 
         await processes.until(explained, "the task says why", timeout=60)
         (path / "mine").unlink()

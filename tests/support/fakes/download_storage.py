@@ -140,7 +140,9 @@ class FakeDownloadStorage:
         self._moved[task_id] = {entry.path: self.published[entry.path] for entry in entries}
         total = sum(entry.length for entry in entries)
         result = Result(total_bytes=total, file_count=len(entries), files=tuple(entries[:MAX_FILES]))
-        self.receipts[task_id] = Receipt(attempt=attempt, result=result)
+        self.receipts[task_id] = Receipt(
+            attempt=attempt, result=result, paths=tuple(file.path for file in result.files)
+        )
         return self.receipts[task_id]
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:

@@ -158,7 +158,7 @@ async def test_download_folder_is_inspected_before_it_exists(tmp_path: Path) -> 
 async def test_download_folder_on_an_unmounted_disk_is_a_problem(tmp_path: Path) -> None:
     root, data = tmp_path / "downloads", tmp_path / "data"
     data.mkdir()
-    assert await LocalDownloadStorage(root, "a" * 16, data / "download-folder.json").problem() == ""
+    assert await LocalDownloadStorage(root, "a" * 16, data).problem() == ""
     assert not (await this_machine.inspect_downloads(root, data)).replaced
     root.rename(tmp_path / "away")
     downloads = await this_machine.inspect_downloads(root, data)

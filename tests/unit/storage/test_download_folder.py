@@ -8,31 +8,29 @@ import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.messages import to_text
+from ariacluster_node.storage.download_folder import SAVED_FILE
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 
-from .test_partial_downloads import PAIR
-from .test_staging import below, refuse, write
+from .steps import NODE, OTHER, A, Nodes, below, download, faults, receive, refuse, write
 
-A, NODE, OTHER = "00000000000000aa", "00000000000000ee", "00000000000000ff"
 HALF = {"film.mkv": b"12345", "film.mkv.aria2": control_file(5, have=(0,))}
 
 
 class Machine:
     """Data folders, and a disk that can be mounted at `root`."""
 
-    def __init__(self, work: Path) -> None:
+    def __init__(self, work: Path, nodes: Nodes) -> None:
         self.root = work / "usb"
         self._aside = work / "aside"
-        self.data = work / "data"
-        self.data.mkdir()
+        self.nodes = nodes
 
     def memory(self, node: str = NODE) -> Path:
-        return self.data / f"{node}.json"
+        return self.nodes.data_folder(node) / SAVED_FILE
 
     def start(self, node: str = NODE) -> LocalDownloadStorage:
-        return LocalDownloadStorage(self.root, node, self.memory(node))
+        return self.nodes.start(self.root, node)
 
     def unmount(self, *, mount_point: bool) -> None:
         self.root.rename(self._aside)
@@ -46,8 +44,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Machine:
-    return Machine(tmp_path)
+def machine(tmp_path: Path, nodes: Nodes) -> Machine:
+    return Machine(tmp_path, nodes)
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -57,6 +55,7 @@ async def test_nothing_is_created_or_lost_while_the_disk_is_unmounted(
 ) -> None:
     folders = machine.start()
     assert await folders.problem() == ""
+    manifest = await download(folders, {"old": b"1"}, OTHER)
     write(await folders.open(A, discard_existing=True), HALF)
     machine.unmount(mount_point=mount_point)
     if restarted:
@@ -69,8 +68,12 @@ async def test_nothing_is_created_or_lost_while_the_disk_is_unmounted(
         folders.list_staging(),
         folders.open(A, discard_existing=False),
         folders.open(OTHER, discard_existing=True),
-        folders.describe_partial(A),
-        folders.begin_receiving(A, PAIR),
+        folders.partial_source(A),
+        folders.begin_receiving(A),
+        receive(folders, HALF),
+        folders.files.check(manifest),
+        folders.files.open(manifest, 1),
+        folders.files.delete(manifest),
         publish(folders, A, 1, "new"),
         discard(folders, A),
     ):
@@ -78,6 +81,7 @@ async def test_nothing_is_created_or_lost_while_the_disk_is_unmounted(
             await attempt
     machine.mount()
     assert await folders.problem() == ""
+    assert await faults(folders, manifest) == {}
     data = await folders.open(A, discard_existing=False)
     assert {path.name: path.read_bytes() for path in data.iterdir()} == HALF
 
@@ -109,12 +113,12 @@ async def test_nodes_that_share_a_folder_share_its_marker(machine: Machine) -> N
     for node in (NODE, OTHER):
         assert await machine.start(node).problem() == ""
     assert machine.memory(NODE).read_bytes() == machine.memory(OTHER).read_bytes()
-    assert len(list((machine.root / ".ariacluster").glob("folder-*"))) == 1
+    assert len(list((machine.root / ".ariacluster").glob("folder*/*"))) == 1
 
 
 async def test_earlier_folder_is_recognized(machine: Machine, tmp_path: Path) -> None:
     assert await machine.start().problem() == ""
-    assert await LocalDownloadStorage(tmp_path / "elsewhere", NODE, machine.memory()).problem() == ""
+    assert await machine.nodes.start(tmp_path / "elsewhere").problem() == ""
     machine.unmount(mount_point=True)
     assert "is not the folder it was" in to_text(await machine.start().problem())
 

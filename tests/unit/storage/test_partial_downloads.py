@@ -2,11 +2,10 @@
 
 import asyncio
 import errno
+import hashlib
 import os
 import threading
-from collections.abc import Callable
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -14,38 +13,32 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster_node.storage import partial_downloads
-from ariacluster_node.storage.interface import Partial, PartialFile
+from ariacluster_node.storage.interface import Listing, Source
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.transfer import MAX_SEGMENTS, Transfer, whole_file
 from tests.support.control_file import control_file
+from tests.support.fakes.download_storage import MemorySource
+from tests.support.folders import files_in
 
-A, NODE = "00000000000000aa", "00000000000000ee"
+from .steps import OTHER, A, Nodes, power_cuts, write
+
 MIB = 1 << 20
 CONTROL = control_file(4 * MIB, have=(0,), under_way={1: 3})
 """It claims the first MiB, and 48 KiB of the second."""
 
 
-class PowerLoss(Exception):
-    pass
+PAIR = {"x": b"d" * 2 * MIB, "x.aria2": CONTROL}
 
 
-@pytest.fixture
-def folders(tmp_path: Path) -> LocalDownloadStorage:
-    return LocalDownloadStorage(tmp_path / "downloads", NODE)
+async def describe(folders: LocalDownloadStorage) -> Listing | None:
+    source = await folders.partial_source(A)
+    return await source.listing() if source else None
 
 
-def promise(*files: tuple[str, bytes]) -> Partial:
-    return Partial(files=tuple(PartialFile(path, len(data), ((0, len(data)),)) for path, data in files))
-
-
-PAIR = promise(("x", b"d" * 2 * MIB), ("x.aria2", CONTROL))
-
-
-async def fill(folders: LocalDownloadStorage, partial: Partial, control: bytes = CONTROL) -> None:
-    await folders.begin_receiving(A, partial)
-    for file in partial.files:
-        await folders.write(A, file, 0, control if file.path.endswith(".aria2") else b"d" * file.size)
+async def take_over(folders: LocalDownloadStorage, source: Source, checksum: str | None = None) -> None:
+    await folders.finish_receiving(A, await Transfer(source, await folders.begin_receiving(A)).run(), checksum)
 
 
 # --- the control file --------------------------------------------------------------------------------------------
@@ -102,7 +95,7 @@ async def test_holes_are_not_sent(folders: LocalDownloadStorage) -> None:
             file.write(b"1" * MIB)
     os.truncate(data / "x", 100 * MIB)
     (data / "x.aria2").write_bytes(control_file(100 * MIB, have=(0, 40, 90)))
-    partial = await folders.describe_partial(A)
+    partial = await describe(folders)
     assert partial
     assert partial.files[0].size == 100 * MIB
     if (data / "x").stat().st_blocks * 512 >= 100 * MIB:
@@ -122,13 +115,13 @@ async def test_whole_file_is_sent_without_sparse_file_support(
         raise OSError(errno.EINVAL, "no such whence")
 
     monkeypatch.setattr(os, "lseek", refuse)
-    assert await folders.describe_partial(A) == promise(("x", bytes(2 * MIB)), ("x.aria2", CONTROL))
+    assert await describe(folders) == await MemorySource(PAIR).listing()
 
 
 def test_many_small_holes_are_sent_as_data() -> None:
     pieces = [(n * 200_000, 100_000) for n in range(5000)]
     merged = partial_downloads._merged(pieces)
-    assert len(merged) <= partial_downloads.MAX_SEGMENTS
+    assert len(merged) <= MAX_SEGMENTS
     assert merged[0][0] == 0 and sum(merged[-1]) == sum(pieces[-1])
     assert partial_downloads._merged([(0, 10), (4096, 10), (MIB, 5)]) == ((0, 4106), (MIB, 5))
 
@@ -148,10 +141,10 @@ async def test_file_that_contradicts_its_control_file_is_skipped(
     data = await folders.open(A, discard_existing=True)
     (data / "x").write_bytes(b"1" * size)
     (data / "x.aria2").write_bytes(held)
-    assert await folders.describe_partial(A) is None
+    assert await describe(folders) is None
     (data / "x").write_bytes(b"1" * 2 * MIB)
     (data / "x.aria2").write_bytes(CONTROL)
-    assert await folders.describe_partial(A) is not None
+    assert await describe(folders) is not None
 
 
 async def test_unencodable_name_is_skipped(folders: LocalDownloadStorage) -> None:
@@ -159,257 +152,139 @@ async def test_unencodable_name_is_skipped(folders: LocalDownloadStorage) -> Non
     (data / "t").mkdir()
     (data / "t" / os.fsdecode(b"\xff")).write_bytes(b"1")
     (data / "t.aria2").write_bytes(CONTROL)
-    assert await folders.describe_partial(A) is None
+    assert await describe(folders) is None
 
 
-async def test_symlinks_out_of_the_folder_are_not_followed(folders: LocalDownloadStorage, tmp_path: Path) -> None:
-    (tmp_path / "secret").write_bytes(b"secret")
-    data = await folders.open(A, discard_existing=True)
-    (data / "x").symlink_to(tmp_path / "secret")
-    (data / "d").symlink_to(tmp_path)
-    for path in ("x", "d/secret"):
-        with pytest.raises(Unavailable):
-            await folders.read(A, PartialFile(path, 6, ((0, 6),)), 0, 6)
-    os.mkfifo(data / "fifo")
-    with pytest.raises(Unavailable, match="not a plain file"):
-        await folders.read(A, PartialFile("fifo", 6, ((0, 6),)), 0, 6)
-    with pytest.raises(Unavailable, match="neither a file nor a folder"):
-        await folders.describe_partial(A)
-
-
-async def test_read_is_limited_in_size_and_to_the_listed_file(folders: LocalDownloadStorage) -> None:
-    data = await folders.open(A, discard_existing=True)
-    (data / "x").write_bytes(b"1" * (partial_downloads.MAX_READ + 1))
-    file = PartialFile("x", partial_downloads.MAX_READ + 1, ((0, partial_downloads.MAX_READ + 1),))
-    with pytest.raises(Unavailable, match="at most"):
-        await folders.read(A, file, 0, partial_downloads.MAX_READ + 1)
-    (data / "x").write_bytes(b"1" * 10)
-    with pytest.raises(Unavailable, match="changed"):
-        await folders.read(A, file, 0, 1)
+async def test_file_that_is_replaced_or_shortened_is_not_sent(folders: LocalDownloadStorage, tmp_path: Path) -> None:
+    write(tmp_path, {"secret": b"secret"})
+    write(data := await folders.open(A, discard_existing=True), PAIR)
+    source = await folders.partial_source(A)
+    assert source
+    os.truncate(data / "x", 1)
+    with pytest.raises(Unavailable):
+        await source.read(1, 1, 1)
+    for replace in (os.mkfifo, lambda path: os.symlink(tmp_path / "secret", path)):
+        (data / "x").unlink()
+        replace(data / "x")
+        with pytest.raises(NotFound):
+            await source.read(1, 0, 6)
+        with pytest.raises(Unavailable, match="neither a file nor a folder"):
+            await describe(folders)
 
 
 # --- receiving ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("after", [False, True])
-async def test_crash_at_any_moment_leaves_complete_data_or_nothing(tmp_path: Path, after: bool) -> None:
+async def test_crash_at_any_moment_leaves_complete_data_or_nothing(nodes: Nodes, tmp_path: Path) -> None:
     held = {"x": b"d" * 200_000, "t/y": b"e", "x.aria2": control_file(900_000), "t/y.aria2": control_file(1, have=(0,))}
-    pair = promise(*held.items())
-    for limit in range(1, 200):
-        root = tmp_path / str(limit)
-        folders = LocalDownloadStorage(root, NODE)
-        (await folders.open(A, discard_existing=True) / "old").write_bytes(b"1")
-        with pytest.MonkeyPatch.context() as patch:
-            calls = cut_the_power(patch, limit, after)
-            try:
-                await folders.begin_receiving(A, pair)
-                for file in pair.files:
-                    await folders.write(A, file, 0, held[file.path])
-                await folders.finish_receiving(A, pair)
-                done = True
-            except PowerLoss:
-                done = False
-        again = LocalDownloadStorage(root, NODE)
-        data = await again.open(A, discard_existing=False)
-        for name in ("x", "t/y"):
-            if (data / name).exists():
-                assert (data / f"{name}.aria2").read_bytes() == held[f"{name}.aria2"]
-                assert (data / name).read_bytes() == held[name]
+    for cut in power_cuts(tmp_path):
+        write(await (folders := nodes.start(cut.root)).open(A, discard_existing=True), {"old": b"1"})
+        with cut.armed():
+            await take_over(folders, MemorySource(held))
+        data = await nodes.start(cut.root).open(A, discard_existing=False)
+        found = files_in(data)
+        assert found.items() <= held.items() and (cut.happened or found == held)
+        assert all((name in found) == (f"{name}.aria2" in found) for name in ("x", "t/y"))
         assert os.listdir(data.parent) == ["data"]
-        if done:
-            assert sorted(os.listdir(data)) == ["t", "x", "x.aria2"]
-            assert calls() < limit and limit > 10
-            return
-    pytest.fail("it never ended")
-
-
-def cut_the_power(patch: pytest.MonkeyPatch, limit: int, after: bool) -> Callable[[], int]:
-    """Fail all disk writes from just before or after the `limit`-th one. Return the number of calls."""
-    count = 0
-
-    def wrapped(real: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*args: Any, **kwargs: Any) -> Any:
-            nonlocal count
-            count += 1
-            if count > limit or (count == limit and not after):
-                raise PowerLoss
-            result = real(*args, **kwargs)
-            if count == limit:
-                raise PowerLoss
-            return result
-
-        return call
-
-    for name in ("replace", "mkdir", "ftruncate", "pwrite", "fsync", "rmdir", "unlink"):
-        patch.setattr(os, name, wrapped(getattr(os, name)))
-    return lambda: count
 
 
 async def test_data_is_synced_before_its_control_file_is_installed(
-    folders: LocalDownloadStorage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    folders: LocalDownloadStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    done: list[str] = []
-    fsync, replace = os.fsync, os.replace
+    data = await folders.open(A, discard_existing=True)
+    synced: list[tuple[str, bool]] = []
 
-    def noted(fd: int) -> None:
-        done.append(Path(os.readlink(f"/proc/self/fd/{fd}")).name)
-        fsync(fd)
+    def fsync(fd: int) -> None:
+        synced.append((Path(os.readlink(f"/proc/self/fd/{fd}")).name, (data / "x.aria2").exists()))
 
-    def placed(source: Path, target: Path) -> None:
-        done.append(f"-> {target.name}")
-        replace(source, target)
-
-    await fill(folders, PAIR)
-    monkeypatch.setattr(os, "fsync", noted)
-    monkeypatch.setattr(os, "replace", placed)
-    await folders.finish_receiving(A, PAIR)
-    moment = done.index("-> x.aria2")
-    assert {"x", "1", "data"} <= set(done[:moment]) and "data" in done[moment:]
+    monkeypatch.setattr(os, "fsync", fsync)
+    await take_over(folders, MemorySource(PAIR))
+    assert {("1", False), ("2", False), ("data", False), ("data", True)} <= set(synced)
 
 
 @pytest.mark.parametrize("bad", [bytes(len(CONTROL)), control_file(4 * MIB, have=(3,)), control_file(MIB, have=(0,))])
 async def test_mismatched_control_file_is_not_installed(folders: LocalDownloadStorage, bad: bytes) -> None:
-    pair = promise(("x", b"d" * 2 * MIB), ("x.aria2", bad))
-    await fill(folders, pair, bad)
     with pytest.raises(Unavailable, match="control file"):
-        await folders.finish_receiving(A, pair)
+        await take_over(folders, MemorySource(PAIR | {"x.aria2": bad}))
     assert list((await folders.open(A, discard_existing=False)).iterdir()) == []
 
 
-async def test_received_files_are_sparse_and_full_length(folders: LocalDownloadStorage) -> None:
-    size = 100 * MIB
-    file = PartialFile("x", size, ((0, MIB), (99 * MIB, MIB)))
-    held = control_file(size, have=(0, 99))
-    partial = Partial(files=(file, PartialFile("x.aria2", len(held), ((0, len(held)),))))
-    await folders.begin_receiving(A, partial)
-    for start in (0, 99 * MIB):
-        await folders.write(A, file, start, b"1" * MIB)
-    await folders.write(A, partial.files[1], 0, held)
-    await folders.finish_receiving(A, partial)
-    path = await folders.open(A, discard_existing=False) / "x"
-    assert path.stat().st_size == size and path.stat().st_blocks * 512 < 10 * MIB
+async def test_received_file_must_have_its_checksum(folders: LocalDownloadStorage) -> None:
+    checksum = f"sha-1={hashlib.sha1(b'right').hexdigest()}"
+    await take_over(folders, MemorySource({"file": b"right"}), checksum)
+    with pytest.raises(Unavailable):
+        await take_over(folders, MemorySource({"file": b"wrong"}), checksum)
 
 
-async def test_parts_may_come_in_any_order_and_twice(folders: LocalDownloadStorage) -> None:
-    await folders.begin_receiving(A, PAIR)
-    step = 100_000
-    starts = list(range(0, 2 * MIB, step))
-    for start in (*starts[1::2], *starts[::2]):
-        with pytest.raises(Unavailable, match="is incomplete"):
-            await folders.finish_receiving(A, PAIR)
-        await folders.write(A, PAIR.files[0], start, b"d" * min(step + 10, 2 * MIB - start))
-    await folders.write(A, PAIR.files[1], 0, CONTROL)
-    await folders.finish_receiving(A, PAIR)
-
-
-@given(st.lists(st.tuples(st.integers(0, 60), st.integers(0, 60)).map(sorted), max_size=30))
-def test_received_ranges_are_tracked_exactly(parts: list[list[int]]) -> None:
-    spans: list[tuple[int, int]] = []
-    came: set[int] = set()
-    for start, end in parts:
-        if start < end:
-            partial_downloads._add_span(spans, start, end)
-            came |= set(range(start, end))
-    assert {n for start, end in spans for n in range(start, end)} == came
-    assert all(before[1] < after[0] for before, after in pairwise(spans))
-    for start in range(0, 60, 7):
-        for end in range(start + 1, 61, 5):
-            assert partial_downloads._covers(spans, start, end) == (set(range(start, end)) <= came)
-
-
-async def test_late_write_does_not_reach_the_next_download(
+async def test_canceled_transfer_ends_only_after_its_last_write(
     folders: LocalDownloadStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A thread still writes for a canceled transfer. The folder is not reused until it has finished."""
-    await folders.begin_receiving(A, PAIR)
-    entered, go_on = threading.Event(), threading.Event()
-    real = os.pwrite
+    """Otherwise a late write could reach the next download."""
+    incoming = await folders.begin_receiving(A)
+    await incoming.prepare({1: whole_file("x", 4)})
+    entered, go_on, real = threading.Event(), threading.Event(), os.open
 
     def slowly(*args: Any) -> int:
         entered.set()
         assert go_on.wait(10)
         return real(*args)
 
-    monkeypatch.setattr(os, "pwrite", slowly)
-    writing = asyncio.create_task(folders.write(A, PAIR.files[0], 0, b"late"))
-    await asyncio.to_thread(entered.wait, 10)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", slowly)
+        writing = asyncio.create_task(incoming.write(1, 0, b"late"))
+        await asyncio.to_thread(entered.wait, 10)
     writing.cancel()
-    opening = asyncio.create_task(folders.open(A, discard_existing=False))
-    done, _ = await asyncio.wait({opening}, timeout=0.1)
-    assert not done
+    done, _ = await asyncio.wait({writing}, timeout=0.1)
     go_on.set()
-    assert list((await opening).iterdir()) == []
     await asyncio.gather(writing, return_exceptions=True)
-
-
-GOOD = PartialFile("x.aria2", 10, ((0, 10),))
+    assert not done
 
 
 @pytest.mark.parametrize(
-    "files",
+    "sizes",
     [
-        (PartialFile("x", -1, ()), GOOD),
-        (PartialFile("x", 1 << 60, ()), GOOD),
-        (PartialFile("x", 10, ((0, 11),)), GOOD),
-        (PartialFile("x", 10, ((-1, 5),)), GOOD),
-        (PartialFile("x", 10, ((5, 5), (0, 5))), GOOD),
-        (PartialFile("x", 10, ((0, 6), (5, 5))), GOOD),
-        (PartialFile("x", 10, ((0, 0),)), GOOD),
-        (PartialFile("x", 10_000, tuple((n * 4, 1) for n in range(2000))), GOOD),
-        (PartialFile("x", 10, ()), PartialFile("x.aria2", 1 << 30, ())),
-        (PartialFile("x", 10, ()), PartialFile("x/y", 10, ()), GOOD),
-        (PartialFile("n" * 256, 10, ()), PartialFile("n" * 256 + ".aria2", 10, ())),
-        (PartialFile("d/" * 100 + "x", 10, ()), PartialFile("d.aria2", 10, ())),
-        (PartialFile(".ariacluster/x", 10, ()), PartialFile(".ariacluster/x.aria2", 10, ())),
-        (PartialFile("\udcff", 10, ()), PartialFile("\udcff.aria2", 10, ())),
-        (*(PartialFile(f"x/{n}", 0, ()) for n in range(partial_downloads.MAX_FILES)), GOOD),
+        *([], [("x", 1)], [("x.aria2", 1)], [("x", 1), ("x", 1), ("x.aria2", 1)]),
+        [("x", 10), ("x.aria2", 1 << 30)],
+        [("x", 10), ("x/y", 10), ("x.aria2", 10)],
+        [("d/" * 100 + "x", 10), ("d.aria2", 10)],
+        *(
+            [(path, 1), (f"{path}.aria2", 1)]
+            for path in (
+                "../x",
+                "/x",
+                "a/../../x",
+                "",
+                ".",
+                "a//x",
+                "a/",
+                "a\0b",
+                "n" * 256,
+                ".ariacluster/x",
+                "\udcff",
+            )
+        ),
     ],
 )
-async def test_implausible_file_list_is_refused(folders: LocalDownloadStorage, files: tuple[PartialFile, ...]) -> None:
-    before = await folders.open(A, discard_existing=True)
-    (before / "mine").write_bytes(b"1")
+def test_unsafe_or_unresumable_listing_is_refused(sizes: list[tuple[str, int]]) -> None:
     with pytest.raises(InvalidInput):
-        await folders.begin_receiving(A, Partial(files=files))
-    assert (before / "mine").exists(), "nothing was touched"
+        partial_downloads.check_listing(Listing(files=tuple(whole_file(*one) for one in sizes)))
 
 
-async def test_transfer_larger_than_the_free_space_is_refused_at_once(folders: LocalDownloadStorage) -> None:
-    much = PartialFile("x", 1 << 50, ((0, 1 << 50),))
-    with pytest.raises(Unavailable, match="no room"):
-        await folders.begin_receiving(A, Partial(files=(much, GOOD)))
+async def test_received_path_cannot_lead_out(folders: LocalDownloadStorage, root: Path) -> None:
+    with pytest.raises(InvalidInput):
+        await take_over(folders, MemorySource({"../../../../x": b"1"}))
+    assert os.listdir(root) == [".ariacluster"]
 
 
-async def test_disk_error_is_reported(folders: LocalDownloadStorage, monkeypatch: pytest.MonkeyPatch) -> None:
-    await folders.begin_receiving(A, PAIR)
-
-    def full(*_: object) -> int:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "pwrite", full)
-        with pytest.raises(Unavailable, match="No space left"):
-            await folders.write(A, PAIR.files[0], 0, b"d")
-    await fill(folders, PAIR)
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "fsync", full)
-        with pytest.raises(Unavailable, match="No space left"):
-            await folders.finish_receiving(A, PAIR)
-    assert list((await folders.open(A, discard_existing=False)).iterdir()) == []
-
-
-async def test_version_record_moves_with_the_partial_file(folders: LocalDownloadStorage, tmp_path: Path) -> None:
-    data = await folders.open(A, discard_existing=True)
-    (data / partial_downloads.VERSIONS).write_bytes(b"versions")
-    assert await folders.describe_partial(A) is None, "alone, it is nothing to resume"
-    (data / "x").write_bytes(b"d" * 2 * MIB)
-    (data / "x.aria2").write_bytes(CONTROL)
-    partial = await folders.describe_partial(A)
-    assert partial
-    target = LocalDownloadStorage(tmp_path / "target", NODE)
-    await target.begin_receiving(A, partial)
-    for file in partial.files:
-        await target.write(A, file, 0, (data / file.path).read_bytes())
-    await target.finish_receiving(A, partial)
-    received = await target.open(A, discard_existing=False)
-    assert (received / partial_downloads.VERSIONS).read_bytes() == b"versions"
-    assert partial_downloads.resumable_name(received) == "x"
+async def test_version_record_moves_with_the_partial_file(
+    nodes: Nodes, folders: LocalDownloadStorage, tmp_path: Path
+) -> None:
+    write(data := await folders.open(A, discard_existing=True), {partial_downloads.VERSIONS: b"versions"})
+    assert await describe(folders) is None, "alone, it is nothing to resume"
+    write(data, PAIR)
+    source, target = await folders.partial_source(A), nodes.start(tmp_path / "target", OTHER)
+    assert source
+    partial_downloads.check_listing(await source.listing())
+    await take_over(target, source)
+    assert files_in(await target.open(A, discard_existing=False)) == files_in(data)
+    assert await target.current_file_name(A) == "x"

@@ -1,213 +1,25 @@
-"""The download folder under disk errors, crashes and malicious names."""
+"""Staging folders under disk errors, reboots and malicious names."""
 
 import asyncio
 import errno
 import os
 import sys
-import time
-from collections.abc import Callable
+import threading
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.file_names import numbered
 from ariacluster.messages import to_text
-from ariacluster_node.storage import publisher
-from ariacluster_node.storage.interface import PublishRequest
+from ariacluster_node.storage import finished_downloads
+from ariacluster_node.storage.interface import PublishRequest, StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from tests.support.control_file import control_file
 from tests.support.single_calls import discard, publish
 
-A, NODE = "00000000000000aa", "00000000000000ee"
-FILES = {"film.mkv": b"12345", "album/1": b"1", "album/2": b"22"}
-
-
-class PowerLoss(Exception):
-    pass
-
-
-@pytest.fixture
-def root(tmp_path: Path) -> Path:
-    return tmp_path / "downloads"
-
-
-@pytest.fixture
-def folders(root: Path) -> LocalDownloadStorage:
-    return LocalDownloadStorage(root, NODE)
-
-
-def write(folder: Path, files: dict[str, bytes]) -> None:
-    for name, data in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes(data)
-
-
-def below(root: Path) -> dict[str, bytes]:
-    """Return the visible content of the download folder: files with their bytes, empty folders with a slash."""
-    seen = {}
-    for path in root.rglob("*"):
-        name = path.relative_to(root)
-        if name.parts[0] == ".ariacluster":
-            continue
-        if path.is_file():
-            seen[str(name)] = path.read_bytes()
-        elif not any(path.iterdir()):
-            seen[f"{name}/"] = b""
-    return seen
-
-
-class Fuse:
-    """Cuts the power at the `limit`-th call that changes the disk, before it or right after it."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, limit: int, after: bool) -> None:
-        self.calls = 0
-        self.dead = False
-        self._limit = limit
-        self._after = after
-        for name in ("link", "rename", "replace", "unlink", "mkdir", "open"):
-            monkeypatch.setattr(os, name, self._wrapped(getattr(os, name)))
-
-    def _wrapped(self, real: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*args: Any, **kwargs: Any) -> Any:
-            if real.__name__ == "open" and not args[1] & os.O_CREAT:
-                return real(*args, **kwargs)
-            self.calls += 1
-            if self.dead or (self.calls == self._limit and not self._after):
-                self.dead = True
-                raise PowerLoss
-            last = self.calls == self._limit
-            try:
-                result = real(*args, **kwargs)
-            except OSError:
-                if not last:
-                    raise
-                result = None
-            if last:
-                self.dead = True
-                if real.__name__ == "open":
-                    os.close(result)
-                raise PowerLoss
-            return result
-
-        return call
-
-
-@pytest.mark.parametrize("after", [False, True])
-@pytest.mark.parametrize("links", [True, False])
-async def test_publish_recovers_from_a_crash_at_any_moment(root: Path, after: bool, links: bool) -> None:
-    """In the end, every file exists once and nothing else is left."""
-    for limit in range(1, 100):
-        root = root.with_name(f"{limit}")
-        folders = LocalDownloadStorage(root, NODE)
-        write(await folders.open(A, discard_existing=True), FILES)
-        write(root, {"media/film.mkv": b"somebody else's"})
-        with pytest.MonkeyPatch.context() as patch:
-            if not links:
-                patch.setattr(os, "link", refuse(errno.EPERM))
-            fuse = Fuse(patch, limit, after)
-            try:
-                await publish(folders, A, 1, "media/new")
-            except PowerLoss:
-                pass
-            else:
-                assert fuse.calls < limit
-                return  # every call has been tried
-        again = LocalDownloadStorage(root, NODE)
-        receipt = (await again.list_staging())[A].receipt
-        whole = {f"media/new/{name}": data for name, data in FILES.items()}
-        if receipt is None:  # the power failed before the receipt was written
-            assert below(root) == {"media/film.mkv": b"somebody else's"}
-            receipt = await publish(again, A, 1, "media/new")
-        assert below(root) == whole | {"media/film.mkv": b"somebody else's"}
-        assert {f.path: f.length for f in receipt.result.files} == {name: len(data) for name, data in whole.items()}
-        await discard(again, A)
-        assert below(root) == whole | {"media/film.mkv": b"somebody else's"}
-    pytest.fail("publishing never ended")
-
-
-def refuse(code: int) -> Callable[..., None]:
-    def call(*_args: object, **_kwargs: object) -> None:
-        raise OSError(code, os.strerror(code))
-
-    call.__name__ = "link"
-    return call
-
-
-async def test_name_taken_between_receipt_and_move_is_not_overwritten(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(await folders.open(A, discard_existing=True), FILES)
-    real = os.link
-
-    def link(source: Path, target: Path, **kwargs: Any) -> None:
-        if not target.exists():
-            target.write_bytes(b"just now")
-        monkeypatch.setattr(os, "link", real)
-        real(source, target, **kwargs)
-
-    monkeypatch.setattr(os, "link", link)
-    receipt = await publish(folders, A, 1, "")
-    assert below(root)["film.mkv"] == b"just now"
-    assert below(root)["film.1.mkv"] == b"12345"
-    assert [entry.path for entry in receipt.result.files] == ["album/1", "album/2", "film.1.mkv"]
-    assert (await LocalDownloadStorage(root, NODE).list_staging())[A].receipt == receipt
-
-
-async def test_nothing_is_overwritten_without_hard_links(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(os, "link", refuse(errno.EPERM))
-    write(await folders.open(A, discard_existing=True), FILES)
-    write(root, {"film.mkv": b"old", "album/1": b"old"})
-    await publish(folders, A, 1, "")
-    assert below(root) == {
-        "film.mkv": b"old",
-        "album/1": b"old",
-        "film.1.mkv": b"12345",
-        "album.1/1": b"1",
-        "album.1/2": b"22",
-    }
-
-
-async def test_publishing_is_serialized_without_atomic_renames(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    real = os.replace
-
-    def slowly(source: Path, target: Path) -> None:
-        time.sleep(0.01)  # the window in which another task could take the reserved name
-        real(source, target)
-
-    monkeypatch.setattr(os, "link", refuse(errno.EPERM))
-    monkeypatch.setattr(os, "replace", slowly)
-    tasks = [f"{n:016x}" for n in range(8)]
-    for task in tasks:
-        write(await folders.open(task, discard_existing=True), {"same": task.encode()})
-    await asyncio.gather(*(publish(folders, task, 1, "") for task in tasks))
-    assert sorted(below(root).values()) == [task.encode() for task in tasks]
-
-
-async def test_name_taken_during_a_power_cut_is_not_overwritten(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(await folders.open(A, discard_existing=True), FILES)
-    with monkeypatch.context() as patch:
-        patch.setattr(publisher, "_run_moves", lambda *_, **__: (_ for _ in ()).throw(PowerLoss))
-        with pytest.raises(PowerLoss):
-            await publish(folders, A, 1, "")
-    write(root, {"film.mkv": b"theirs", "album/1": b"theirs"})
-    receipt = (await LocalDownloadStorage(root, NODE).list_staging())[A].receipt
-    assert receipt
-    assert [entry.path for entry in receipt.result.files] == ["album.1/1", "album.1/2", "film.1.mkv"]
-    assert below(root) == {
-        "film.mkv": b"theirs",
-        "album/1": b"theirs",
-        "film.1.mkv": b"12345",
-        "album.1/1": b"1",
-        "album.1/2": b"22",
-    }
+from .steps import FILES, NODE, A, Nodes, PowerLoss, below, refuse, write
 
 
 async def test_published_files_are_intact_until_their_owner_changes_one(
@@ -216,7 +28,7 @@ async def test_published_files_are_intact_until_their_owner_changes_one(
     for change in ("longer", "as long", "removed"):
         write(await folders.open(A, discard_existing=True), {"album/1": b"1", "album/2": b"22"})
         receipt = await publish(folders, A, 1, "d")
-        changed = root / receipt.result.files[1].path
+        changed = root / receipt.paths[1]
         write(root, {"d/album/notes": b"mine"})
         assert await folders.is_intact(A)
         if change == "removed":
@@ -227,22 +39,6 @@ async def test_published_files_are_intact_until_their_owner_changes_one(
         assert not await folders.is_intact(A)
 
 
-async def test_partly_published_files_stay_when_the_task_restarts(
-    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(await folders.open(A, discard_existing=True), FILES)
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "link", refuse(errno.ENOSPC))
-        with pytest.raises(Unavailable, match="No space left on device"):
-            await publish(folders, A, 1, "d")
-    write(root, {"d/film.mkv": b"theirs", "d/album/notes": b"mine"})
-    seen = below(root)
-    assert {"d/album/1", "d/album/2"} <= seen.keys()
-    data = await folders.open(A, discard_existing=False)
-    assert below(root) == seen and not any(data.iterdir())
-    assert (await folders.list_staging())[A].receipt is None
-
-
 @pytest.mark.parametrize("place", ["film.mkv", "album/deep/link"])
 async def test_symlink_in_the_staging_folder_is_refused(
     folders: LocalDownloadStorage, root: Path, tmp_path: Path, place: str
@@ -251,6 +47,8 @@ async def test_symlink_in_the_staging_folder_is_refused(
     data = await folders.open(A, discard_existing=True)
     write(data, {"ok": b"1", "album/deep/song": b"1", "album.aria2": b"1"})
     (data / place).symlink_to(tmp_path / "secret")
+    [refusal] = await folders.publish_all([PublishRequest(A, 1, "", files=(StagedFile(place, place),))])
+    assert isinstance(refusal, Unavailable)
     for attempt in (publish(folders, A, 1, ""), folders.open(A, discard_existing=False)):
         with pytest.raises(Unavailable, match="neither a file nor a folder"):
             await attempt
@@ -330,13 +128,17 @@ async def test_invalid_utf8_names_are_repaired(folders: LocalDownloadStorage, ro
     assert below(root) == {"top�/in�": b"1"}
 
 
-async def test_control_files_in_folders_are_not_published(folders: LocalDownloadStorage, root: Path) -> None:
-    write(
-        await folders.open(A, discard_existing=True),
-        {"pack/a.iso": b"1", "pack/a.iso.aria2": control_file(1), "pack/b": b"1", "pack/b.aria2": b"1"},
-    )
-    await publish(folders, A, 1, "")
-    assert below(root) == {"pack/a.iso": b"1", "pack/b": b"1", "pack/b.aria2": b"1"}
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_only_the_listed_files_are_published_under_their_own_names(
+    nodes: Nodes, root: Path, restarts: bool
+) -> None:
+    write(await (folders := nodes.start(root)).open(A, discard_existing=True), {"1": b"1", "old.iso": b"half"})
+    request = PublishRequest(A, 1, "", files=(StagedFile("1", "pack/settings.aria2"),))
+    if restarts:
+        await folders.sync(request)
+        folders, request = nodes.start(root), request._replace(files=())
+    await folders.publish_all([request])
+    assert below(root) == {"pack/settings.aria2": b"1"}
 
 
 @pytest.mark.parametrize("early", [False, True])
@@ -369,7 +171,7 @@ async def test_folders_deeper_than_the_recursion_limit_are_refused_and_discarded
         place += "/a"
         os.mkdir(place)
     (Path(place) / "x").write_bytes(b"x")
-    assert await folders.describe_partial(A) is None
+    assert await folders.partial_source(A) is None
     with pytest.raises(Unavailable, match="too deep"):
         await publish(folders, A, 1, "")
     assert (await folders.list_staging())[A].receipt is None
@@ -386,14 +188,14 @@ def test_number_goes_before_the_extension_within_the_length_limit() -> None:
     assert long.endswith(".7.iso") and len(long.encode()) <= 255
 
 
-async def test_problem_names_the_path(tmp_path: Path) -> None:
-    assert await LocalDownloadStorage(tmp_path / "a/b", NODE).problem() == ""
+async def test_problem_names_the_path(nodes: Nodes, tmp_path: Path) -> None:
+    assert await nodes.start(tmp_path / "a/b").problem() == ""
     assert (tmp_path / "a/b").is_dir()
     (tmp_path / "file").write_bytes(b"")
     for path in (tmp_path / "file", tmp_path / "file/below"):
-        assert f"{path} is not a folder" in to_text(await LocalDownloadStorage(path, NODE).problem())
+        assert f"{path} is not a folder" in to_text(await nodes.start(path).problem())
     (tmp_path / "loop").symlink_to(tmp_path / "loop")
-    assert str(tmp_path / "loop") in await LocalDownloadStorage(tmp_path / "loop", NODE).problem()
+    assert str(tmp_path / "loop") in await nodes.start(tmp_path / "loop").problem()
 
 
 async def test_problem_reports_missing_write_permission(
@@ -405,10 +207,10 @@ async def test_problem_reports_missing_write_permission(
     assert await folders.problem() == ""
 
 
-async def test_disk_error_names_the_path(root: Path) -> None:
+async def test_disk_error_names_the_path(nodes: Nodes, root: Path) -> None:
     write(root.parent, {root.name: b""})
     with pytest.raises(Unavailable, match=r"Cannot prepare .*Not a directory \(.*downloads"):
-        await LocalDownloadStorage(root, NODE).open(A, discard_existing=False)
+        await nodes.start(root).open(A, discard_existing=False)
 
 
 async def test_published_files_stay_when_staging_is_removed(folders: LocalDownloadStorage, root: Path) -> None:
@@ -416,3 +218,47 @@ async def test_published_files_stay_when_staging_is_removed(folders: LocalDownlo
     await publish(folders, A, 7, "d")
     await discard(folders, A)
     assert below(root) == {f"d/{name}": data for name, data in FILES.items()}
+
+
+@pytest.mark.parametrize(("is_synced", "reboots"), [(True, True), (False, False), (False, True)])
+async def test_download_stays_complete_after_a_reboot_only_if_it_was_synced(
+    nodes: Nodes, root: Path, monkeypatch: pytest.MonkeyPatch, is_synced: bool, reboots: bool
+) -> None:
+    def cut(_: int) -> None:
+        raise PowerLoss
+
+    write(await (folders := nodes.start(root)).open(A, discard_existing=True), FILES)
+    with monkeypatch.context() as patch, suppress(PowerLoss):
+        if not is_synced:
+            patch.setattr(os, "fsync", cut)
+        await folders.sync(PublishRequest(A, 1, "", 7))
+    if reboots:
+        monkeypatch.setattr(finished_downloads, "_boot_id", lambda: "another")
+    assert (await nodes.start(root).list_staging())[A].content_hash == (7 if is_synced or not reboots else None)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_slow_sync_says_nothing_about_the_next_download(
+    folders: LocalDownloadStorage, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    entered, go_on = threading.Event(), threading.Event()
+
+    def slowly(_: int) -> None:
+        monkeypatch.setattr(os, "fsync", lambda _: None)
+        entered.set()
+        assert go_on.wait(10)
+        if fails:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    write(await folders.open(A, discard_existing=True), {"film.mkv": b"whole"})
+    monkeypatch.setattr(os, "fsync", slowly)
+    syncing = asyncio.create_task(folders.sync(PublishRequest(A, 1, "", 7)))
+    await asyncio.to_thread(entered.wait, 10)
+    write(await folders.open(A, discard_existing=True), {"film.mkv": b"ha"})
+    go_on.set()
+    await asyncio.gather(syncing, return_exceptions=True)
+    assert (await folders.list_staging())[A].content_hash is None
+    monkeypatch.setattr(os, "fsync", refuse(errno.ENOSPC))
+    with pytest.raises(Unavailable, match=r"No space"):
+        await folders.sync(PublishRequest(A, 2, "", 7))
+    assert (await folders.list_staging())[A].content_hash is None

@@ -1,0 +1,175 @@
+"""The transfer of files, from a source that stops, grows or sends wrong bytes."""
+
+import asyncio
+import errno
+import hashlib
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster_node.storage import transfer
+from ariacluster_node.storage.interface import BLOCK_BYTES, ListedFile, Listing
+from ariacluster_node.storage.transfer import IncomingFiles, Mismatch, Transfer, check_lengths, whole_file
+from tests.support.fakes.download_storage import MemorySource
+from tests.support.folders import files_in
+from tests.support.processes import until
+
+from .steps import refuse, write
+
+MIB = 1 << 20
+DATA = random.Random(1).randbytes(2 * BLOCK_BYTES + 5)
+
+
+class Sender:
+    """Counts the bytes that it has `sent`, and fails beyond `limit`. Reads at the offsets in `damaged` are wrong, once for each
+    entry. `listed` replaces its listing."""
+
+    def __init__(self, *files: bytes, listed: Listing | None = None) -> None:
+        self._intact = MemorySource({f"f{number}": data for number, data in enumerate(files)})
+        self.listed = listed
+        self.sent, self.limit, self.is_distrusted = 0, 1 << 60, False
+        self.damaged: list[int] = []
+
+    async def listing(self) -> Listing:
+        return self.listed or await self._intact.listing()
+
+    async def read(self, number: int, offset: int, length: int) -> bytes:
+        if offset >= self.limit:
+            raise Unavailable("The source has stopped.")
+        self.sent += len(data := await self._intact.read(number, offset, min(length, 700_000)))
+        if offset in self.damaged:
+            self.damaged.remove(offset)
+            return data[::-1]
+        return data
+
+    async def digests(self, number: int, first: int) -> bytes:
+        return await self._intact.digests(number, first)
+
+    def distrust(self) -> None:
+        self.is_distrusted = True
+
+
+def growing(size: int, length: int) -> Listing:
+    return Listing(files=(ListedFile("f0", size, ((0, length),)),), is_complete=False)
+
+
+async def test_files_arrive_with_their_digests_and_times(tmp_path: Path) -> None:
+    listed = Listing(files=(whole_file("a", len(DATA), 10**18), whole_file("b", 0), whole_file("c", 1)))
+    running = Transfer(Sender(DATA, b"", b"1", listed=listed), IncomingFiles(tmp_path))
+    listing = await running.run({1, 2})
+    assert files_in(tmp_path) == {"1": DATA, "2": b""}
+    assert (tmp_path / "1").stat().st_mtime_ns == 10**18
+    assert listing.files[0].digests[64:] == hashlib.sha256(DATA[-5:]).digest()
+    assert running.completed == running.total == len(DATA)
+
+
+async def test_transfer_resumes_from_another_source(tmp_path: Path) -> None:
+    first, second = Sender(DATA), Sender(DATA)
+    first.limit = 5 * MIB
+    with pytest.raises(Unavailable, match="has stopped"):
+        await Transfer(first, IncomingFiles(tmp_path)).run()
+    await Transfer(second, IncomingFiles(tmp_path)).run()
+    assert files_in(tmp_path) == {"1": DATA} and second.sent == len(DATA) - 5 * MIB
+
+
+async def test_leftovers_of_other_files_are_replaced_however_many(tmp_path: Path) -> None:
+    write(tmp_path, {str(number): b"stale"[:number] for number in range(1, 9)})
+    await Transfer(Sender(*[b"new"] * 8), IncomingFiles(tmp_path)).run()
+    assert list(files_in(tmp_path).values()) == [b"new"] * 8
+
+
+async def test_holes_are_neither_sent_nor_written(tmp_path: Path) -> None:
+    data = b"1" * 10 + bytes(5 * BLOCK_BYTES - 15) + b"2" * 10 + bytes(2 * BLOCK_BYTES)
+    listed = Listing(files=(ListedFile("f0", len(data), ((0, 10), (5 * BLOCK_BYTES - 5, 10))),))
+    await Transfer(sender := Sender(data, listed=listed), IncomingFiles(tmp_path)).run()
+    assert files_in(tmp_path) == {"1": data} and sender.sent == 20
+    assert (tmp_path / "1").stat().st_blocks * 512 < BLOCK_BYTES
+
+
+async def test_damaged_block_is_fetched_again(tmp_path: Path) -> None:
+    sender = Sender(DATA)
+    sender.damaged = [BLOCK_BYTES]
+    await (running := Transfer(sender, IncomingFiles(tmp_path))).run()
+    assert files_in(tmp_path) == {"1": DATA} and running.completed == len(DATA)
+    assert sender.is_distrusted and sender.sent <= len(DATA) + BLOCK_BYTES + MIB
+
+
+async def test_block_that_stays_damaged_ends_the_transfer_and_is_not_kept(tmp_path: Path) -> None:
+    sender = Sender(DATA)
+    sender.damaged = [2 * BLOCK_BYTES] * 100
+    with pytest.raises(Mismatch):
+        await Transfer(sender, IncomingFiles(tmp_path)).run()
+    assert files_in(tmp_path) == {"1": DATA[:-5]}
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+async def test_running_download_is_followed_without_a_slot_and_compared_at_its_end(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_rewritten: bool
+) -> None:
+    monkeypatch.setattr(transfer, "FOLLOW_S", 0.01)
+    sender, slots = Sender(DATA, listed=growing(len(DATA), MIB)), asyncio.Semaphore()
+    sender.damaged = [0] if is_rewritten else []
+    running = Transfer(sender, IncomingFiles(tmp_path), slots=slots)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(running.run())
+        passed_on = group.create_task(running.pass_on(1, 4 * MIB, 9))
+        await until(lambda: running.completed == MIB and not slots.locked(), "it waits for more")
+        assert running.total == len(DATA) and not passed_on.done()
+        sender.listed = growing(len(DATA), 5 * MIB)
+        assert await passed_on == DATA[4 * MIB :][:9]
+        sender.listed = None
+    assert files_in(tmp_path) == {"1": DATA}
+    assert is_rewritten or sender.sent == len(DATA)
+
+
+@pytest.mark.parametrize(
+    ("listed", "min_free"),
+    [(Listing(files=(whole_file("f0", 1 << 50),)), 0), (growing(1 << 50, 1), 0), (None, 1 << 50)],
+)
+async def test_transfer_without_room_is_refused_at_once(tmp_path: Path, listed: Listing | None, min_free: int) -> None:
+    sender = Sender(b"1", listed=listed)
+    sender.limit = 0
+    with pytest.raises(Unavailable, match="too full"):
+        await Transfer(sender, IncomingFiles(tmp_path, min_free)).run()
+
+
+async def test_file_is_not_resumed_after_a_failed_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "fsync", refuse(errno.ENOSPC))
+    with pytest.raises(Unavailable, match="No space left"):
+        await Transfer(Sender(b"1"), IncomingFiles(tmp_path)).run()
+    assert files_in(tmp_path) == {}
+
+
+async def test_symlink_is_not_written_through(tmp_path: Path) -> None:
+    write(tmp_path, {"secret": b"secret"})
+    (tmp_path / "1").symlink_to("secret")
+    with pytest.raises(Unavailable):
+        await Transfer(Sender(b"1"), IncomingFiles(tmp_path)).run()
+    assert (tmp_path / "secret").read_bytes() == b"secret"
+
+
+@pytest.mark.parametrize(
+    "file",
+    [
+        ListedFile("x", -1, ()),
+        ListedFile("x", 1 << 60, ()),
+        ListedFile("x", 10, (), modified=1 << 63),
+        ListedFile("x", 10, ((0, 11),)),
+        ListedFile("x", 10, ((-1, 5),)),
+        ListedFile("x", 10, ((5, 5), (0, 5))),
+        ListedFile("x", 10, ((0, 6), (5, 5))),
+        ListedFile("x", 10, ((0, 0),)),
+        ListedFile("x", 10_000, tuple((n * 4, 1) for n in range(2000))),
+    ],
+)
+def test_implausible_lengths_are_refused(file: ListedFile) -> None:
+    with pytest.raises(InvalidInput):
+        check_lengths(Listing(files=(file,)))
+
+
+def test_too_many_files_are_refused() -> None:
+    with pytest.raises(InvalidInput):
+        check_lengths(Listing(files=(whole_file("x", 0),) * (transfer.MAX_FILES + 1)))
