@@ -135,7 +135,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `locations`: the copies of its files, once for each node that reaches them, the best first; `stored_bytes`: the space that
     they take together. `damaged`: copies with missing or changed files. `transfers`: the nodes that are to get the files.
     `delivering`: files are on their way to a node that is reachable, for a delivery, a copy or a repair. `source`: the task
-    whose file this one copies over the LAN, if the server confirms that it is up to date.
+    whose file this one copies over the LAN, if the server confirms that it is up to date. `can_retry_copies`: the files are
+    gone, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or move is pending.
     """
 
     id: str
@@ -178,6 +179,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     stored_bytes: int = 0
     file_type: str | None = None
     delivering: bool = False
+    can_retry_copies: bool = False
+    can_cancel_copies: bool = False
     source: str | None = None
     needs_link: bool = False
     can_keep: bool = False

@@ -1,10 +1,12 @@
-"""The Files page with real nodes: filter, download, copy and delete."""
+"""The Files page with real nodes: filter, download, copy and delete; a delivery, a damaged copy, Verify and Move."""
 
+import re
 from pathlib import Path
 
 import pytest
 from playwright.async_api import expect
 
+from tests.integration.files.steps import add, ask, edit, stored_on
 from tests.support import nodes
 from tests.support.browser import chromium, visiting
 from tests.support.demo import webapp
@@ -38,7 +40,7 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         await page.get_by_role("button", name="Copy to a node").click()
         await dialog.get_by_role("radio", name=second.name).check()
         await dialog.get_by_role("button", name="Copy to a node").click()
-        await expect(page.locator(".ac-td-node", has_text=second.name)).to_have_count(2, timeout=30_000)
+        await expect(page.locator(".ac-td-node .ac-tone-ok", has_text=second.name)).to_have_count(2, timeout=30_000)
 
         await page.get_by_role("button", name="All", exact=True).click()
         await page.get_by_label("Minimum size").select_option("1 MB")
@@ -54,4 +56,69 @@ async def test_files_are_found_copied_and_deleted(tmp_path: Path) -> None:
         await expect(dialog).to_contain_text("This frees 4")
         await dialog.get_by_role("button", name="Delete files").click()
         await until(lambda: not list(tmp_path.glob("nodes/*/downloads/film.mkv")), "both copies are deleted")
+        watched.clean()
+
+
+async def test_delivery_and_copies_are_shown_and_changed(tmp_path: Path) -> None:
+    async with (
+        origin.serving() as web,
+        nodes.cluster(tmp_path / "nodes", 3) as cluster,
+        webapp(tmp_path, f"http://{cluster.nodes[0].address}") as (url, _),
+        chromium() as browser,
+        visiting(browser, url) as watched,
+    ):
+        first, nas, third = cluster.nodes
+        page = await watched.open("/tasks?show=delivering")
+        row, dialog = page.locator("[data-task]"), page.get_by_role("dialog")
+
+        async def choose(action: str) -> None:
+            await page.locator(".ac-task-actions [aria-haspopup]").click()
+            await page.get_by_role("menuitem", name=action).click()
+
+        await ask(first, "PATCH", f"/nodes/{nas.name}", {"download_limit": 100_000})
+        task = await add(first, web.url("/bytes/20000000/film.mkv"), deliver_to=nas.name)
+        await expect(row.locator(".ac-td-status")).to_have_text("Delivering")
+        some_progress = re.compile(r"\b[1-9]\d?(\.\d)?\s?%")
+        await expect(row.locator(".ac-copy-pill", has_text=nas.name)).to_contain_text(some_progress, timeout=60_000)
+        await expect(page.get_by_role("button", name="Pause")).to_have_count(0)
+        assert await watched.violations() == []
+
+        await row.get_by_role("link", name="film.mkv", exact=True).click()
+        copies = page.locator(".ac-copy")
+        await expect(copies).to_contain_text(["Stored", "Copying"])
+        assert await watched.violations() == []
+        await ask(first, "PATCH", f"/nodes/{nas.name}", {"download_limit": 0})
+        await expect(copies).to_have_text([re.compile(rf"{nas.name}\s*Stored.*/film.mkv")], timeout=60_000)
+
+        await ask(first, "POST", f"/nodes/{third.name}/drain", {})
+        await ask(first, "POST", f"/tasks/{task['id']}/copy", {"node": third.name})
+        await expect(copies).to_contain_text(["Stored", "Waiting"])
+        await page.get_by_role("button", name="Cancel copying").click()
+        await expect(copies).to_have_count(1)
+        await ask(first, "POST", f"/nodes/{third.name}/undrain")
+
+        await choose("Copy to a node")
+        await dialog.get_by_role("radio", name=first.name).check()
+        await dialog.get_by_role("button", name="Copy", exact=True).click()
+        await expect(copies).to_contain_text(["Stored", "Stored"])
+        await choose("Move to a node")
+        await dialog.get_by_role("group", name="From").get_by_role("radio", name=first.name).check()
+        await dialog.get_by_role("button", name="Move to a node").click()
+        places = (await stored_on(task, nas, third))["locations"]
+
+        for place, states in zip(places, (["Stored", "Damaged"], ["Damaged", "Damaged"]), strict=True):
+            edit(Path(place["path"]), keep_time=True)
+            await choose("Verify")
+            await expect(copies).to_contain_text(states)
+            await expect(copies.last).to_contain_text("film.mkv was changed on")
+        await expect(page.get_by_role("link", name="Download", exact=True)).to_have_count(0)
+        assert await watched.violations() == []
+        await page.get_by_role("button", name="Retry").click()
+        await expect(copies.filter(has_text=nas.name).filter(has_text="Stored")).to_have_count(1, timeout=60_000)
+
+        page = await watched.open("/tasks")
+        await expect(row).to_have_count(1)
+        await row.get_by_role("checkbox").check()
+        await page.get_by_role("button", name="Verify").click()
+        await expect(page.get_by_text("Verifying 1 download")).to_be_visible()
         watched.clean()

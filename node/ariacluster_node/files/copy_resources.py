@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
+from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskState
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import LocationResource, NamedId, TransferResource
 from ariacluster.time_zones import to_datetime
@@ -15,6 +15,7 @@ from ariacluster_node.scheduler.placement import Candidate
 from ariacluster_node.state.api_resources import last_seen, offline_message
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import WantCopy
+from ariacluster_node.state.file_commands import needs_download
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, senders_of, size_of, stored_bytes
 from ariacluster_node.system.status_report import Progress
 
@@ -53,6 +54,9 @@ class CopyResources:
             "stored_bytes": stored_bytes(task, self._folders),
             "delivering": task.state is TaskState.DELIVERING
             or (bool(locations) and any(one.reachable for one in transfers)),
+            "can_retry_copies": task.state in DOWNLOADED
+            and (needs_download(task, self._folders) or any(copy.error or copy.left_out for copy in task.copies)),
+            "can_cancel_copies": task.delivery_due or any(copy.job >= CopyJob.USER for copy in task.copies),
         }
         if (best := locations or damaged) and all(place.node.id != task.node or place.surplus for place in best):
             fields |= {"worker_id": best[0].node.id, "worker_name": best[0].node.name}

@@ -40,6 +40,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import targets
 from ariacluster_node.state.file_locations import (
+    Folders,
     copies_with_files,
     copy_hash,
     folders_of,
@@ -104,9 +105,8 @@ def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | 
     )
 
 
-def needs_download(state: ClusterState, task: Task) -> bool:
+def needs_download(task: Task, folders: Folders) -> bool:
     """Return whether a retry downloads the files again: they are gone, or their delivery waits for a lost node."""
-    folders = folders_of(state.members)
     is_stuck = task.state is TaskState.DELIVERING
     return all(is_stuck and folders[copy.folder].is_lost for copy in copies_with_files(task, folders))
 

@@ -38,6 +38,7 @@ from ariacluster_node.state.commands import (
 )
 from ariacluster_node.state.delivery_rules import with_defaults
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
+from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.origin_servers import hash_links, origins_of
 from ariacluster_node.state.queue import AGE_MS, MAX_POSITION, queue_position
 from ariacluster_node.system import credential_detection
@@ -219,7 +220,7 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         if task.result is not None:
             return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
         return state.transition(task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts())
-    if task.state in DOWNLOADED and file_commands.needs_download(state, task):
+    if task.state in DOWNLOADED and file_commands.needs_download(task, folders_of(state.members)):
         return state.transition(file_commands.without_files(state, task), "redownload", at, **_reset_attempts())
     if task.result is not None:
         return file_commands.retry_copies(state, task, at)

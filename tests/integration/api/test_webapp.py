@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 
 from ariacluster_node.system import webapp_process
 from ariacluster_node.system.lifecycle import background_tasks
+from tests.integration.files.steps import edit
 from tests.support import ports
 from tests.support.nodes import Node
 from tests.support.processes import until
@@ -152,3 +153,7 @@ async def test_browser_downloads_finished_file(node: Node, tmp_path: Path) -> No
             assert (response.status, response.content_type) == (200, "application/zip")
         async with session.get(f"{url}/2") as response:
             assert (response.status, await response.text()) == (404, "a.txt has no file number 2. It has 1.\n")
+        stored = Path((await node.get(f"/tasks/{task['id']}"))[1]["locations"][0]["path"])
+        edit(stored)
+        async with session.get(f"{url}/1") as response:
+            assert (response.status, "was changed on node1" in await response.text()) == (409, True)

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
 from ariacluster.protocol.resources import HistoryEntry, StatusResource
@@ -123,6 +124,11 @@ class TestActivity:
     def test_unknown_kind_has_a_neutral_icon(self) -> None:
         row = activity.event_row(self.entry(kind="moon_landed", text="The moon landed.", task_name="x"))
         assert (row["icon"], row["name"]) == ("info", "")
+
+    def test_every_kind_has_an_icon_and_a_filter(self) -> None:
+        assert set(Kind) <= activity.EVENT_ICONS.keys() & {
+            kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds
+        }
 
     def test_filters_contain_known_kinds(self) -> None:
         assert {kind for kinds in activity.EVENT_FILTERS.values() for kind in kinds} <= activity.EVENT_ICONS.keys()

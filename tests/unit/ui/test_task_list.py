@@ -50,7 +50,8 @@ class TestRows:
 class TestActions:
     def test_bulk_actions_are_those_of_the_api(self) -> None:
         assert {name for name, action in ACTIONS.items() if action.bulk} == set(TASK_BULK_ACTIONS)
-        assert {name for allowed in ALLOWED_ACTIONS.values() for name in allowed} == ACTIONS.keys() - {"keep", "trust"}
+        by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
+        assert by_status == ACTIONS.keys() - {"keep", "trust", "cancel_copies"}
         assert {action.next_status for action in ACTIONS.values()} - STATES == {""}
 
     @pytest.mark.parametrize("name", ACTIONS)

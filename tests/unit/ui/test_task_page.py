@@ -230,6 +230,7 @@ class TestPage:
             ("share", {"lifetime": "revoke"}, "DELETE", "/share"),
             ("copy", {"node": "borealis"}, "POST", "/copy"),
             ("move", {"node": "borealis"}, "POST", "/move"),
+            ("edit_delivery", {"deliver_to": "borealis", "copies": "all"}, "PATCH", ""),
         ],
     )
     async def test_action_with_a_dialog_waits_for_the_user(

@@ -50,15 +50,15 @@ class OneTask(NamedTuple):
         if action in ("remove", "delete"):
             await store.client.remove(self.task.id, data=action == "delete")
         else:
-            await store.client.run_action(self.task.id, action)
+            await store.client.run_action(self.task.id, ACTIONS[action].request or action)
         return Result(self)
 
     def done_text(self, action: str) -> str:
         return t(f"task.done.{action}", name=self.task.name)
 
     async def confirmation(self, store: Store, action: str) -> Confirmation:
-        key, text, places = f"task.ask.{action}", "text", self.task.locations
-        if action == "remove" and self.task.status == "completed":
+        key, text, places = f"task.ask.{action}", "text", self.task.locations or self.task.damaged
+        if action in ("remove", "cancel") and (self.task.result or places):
             text = "text_done"
         elif action == "delete" and not any(place.online for place in places):
             text = "text_offline"

@@ -33,7 +33,7 @@ class ListActions(TaskActions):
             await self._run_on_all(name, view)
         elif not ids:
             return
-        elif action.form and (len(ids) == 1 or not action.bulk):
+        elif not action.bulk or (len(ids) == 1 and (action.form or name == "cancel")):
             await self._open_dialog(name, ids[0])
         elif action.form:
             self._open_form(name, ManyTasks.with_ids(ids))

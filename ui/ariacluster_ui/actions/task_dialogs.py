@@ -1,4 +1,4 @@
-"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit."""
+"""Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -12,7 +12,7 @@ from ariacluster.domain.task import PRIORITIES
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LiveFile, TaskResource
-from ariacluster.units import DAY, HOUR
+from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.dialog import (
     Field,
@@ -52,6 +52,7 @@ class TaskDialogs(TaskActions):
             "relink": self.relink,
             "trust": self.trust,
             "edit": self.edit,
+            "edit_delivery": self.edit_delivery,
             "share": self.share,
             "copy": self.copy,
         }
@@ -63,24 +64,33 @@ class TaskDialogs(TaskActions):
 
     def move(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
-            moving = self._layout.store.client.move(task.id, str(values.get("node")))
+            moving = self._layout.store.client.move(task.id, str(values.get("node")), source=values.get("from"))
             await self._finish(moving, t("task.done.move", name=task.name))
 
         text = t("task.move.text_completed" if task.status == "completed" else "task.move.text", node=task.worker_name)
-        self._ask_for_node(task, t("task.move.title"), text, t("task.do.move"), submit)
+        fields = []
+        if len(task.locations) > 1:
+            sources = [(place.node.id, place.node.name, place.path) for place in task.locations]
+            text, fields = (
+                t("task.move.text_several"),
+                [radio_field("from", t("task.move.from"), sources[0][0], sources)],
+            )
+        self._ask_for_node(task, t("task.move.title"), text, t("task.do.move"), submit, *fields)
 
     def copy(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
             copying = self._layout.store.client.copy(task.id, str(values.get("node")))
             await self._finish(copying, t("task.done.copy", name=task.name))
 
-        text = t("task.copy.text", node=task.worker_name)
+        text = t("task.copy.text", nodes=[place.node.name for place in task.locations])
         self._ask_for_node(task, t("task.copy.title"), text, t("task.copy.action"), submit)
 
-    def _ask_for_node(self, task: TaskResource, heading: str, text: str, action: str, submit: Submit) -> None:
+    def _ask_for_node(
+        self, task: TaskResource, heading: str, text: str, action: str, submit: Submit, *fields: Field
+    ) -> None:
         field = _node_field(self._layout, task.worker_id, *(place.node.id for place in task.locations))
         if field is not None:
-            open_dialog(heading, text, action=action, submit=submit, fields=[field])
+            open_dialog(heading, text, action=action, submit=submit, fields=[*fields, field])
 
     def share(self, task: TaskResource) -> None:
         async def submit(values: dict[str, Any]) -> None:
@@ -158,6 +168,27 @@ class TaskDialogs(TaskActions):
         ]
         open_dialog(t("task.edit.title"), action=t("save"), submit=submit, fields=fields)
 
+    def edit_delivery(self, task: TaskResource) -> None:
+        async def submit(values: dict[str, Any]) -> None:
+            copies = str(values.get("copies", ""))
+            patch = TaskPatch(
+                deliver_to=str(values.get("deliver_to", "")) or None,
+                copies="all" if copies == "all" else _parse_number(copies, "copies") if copies else None,
+            )
+            await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
+
+        names = {node.id: node.name for node in self._layout.store.nodes.values() if not node.witness}
+        target, copies = task.deliver_to or "", str(task.copies or "")
+        nodes = {name: name for name in sorted(names.values()) if name != names.get(target)}
+        everywhere = {"all": t("task.delivery.all")}
+        targets = nodes | {target: names.get(target, target), "": t("task.delivery.none")} | everywhere
+        numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere
+        fields = [
+            select_field("deliver_to", t("task.deliver_to"), target, targets),
+            select_field("copies", t("add.copies"), copies, numbers | {"": t("task.delivery.any_copies")}),
+        ]
+        open_dialog(t("task.do.edit_delivery"), t("task.delivery.text"), action=t("save"), submit=submit, fields=fields)
+
     def choose_files(self, files: Sequence[LiveFile]) -> None:
         """Change which files of a torrent are downloaded."""
         if (task := self._current_task()) is None:
@@ -196,7 +227,10 @@ def _node_field(layout: Layout, *current: str | None) -> Field | None:
     if not nodes:
         layout.toast(t("task.move.none"), tone="error")
         return None
-    options = [(node.id, node.name, t("task.move.free", used=node.used_slots, n=node.total_slots)) for node in nodes]
+    options = [
+        (one.id, one.name, t("task.move.free", used=one.used_slots, n=one.total_slots, size=format_size(one.disk_free)))
+        for one in nodes
+    ]
     return radio_field("node", t("task.move.to"), nodes[0].id, options)
 
 

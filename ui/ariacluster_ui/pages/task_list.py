@@ -26,6 +26,7 @@ from ariacluster_ui.presenters.tasks import (
     changed_rows,
     list_query,
     list_row,
+    short_row,
 )
 from ariacluster_ui.store import LatestTasks
 
@@ -79,11 +80,11 @@ async def add_preview(layout: Layout, prefix: str) -> None:
 
 
 def _preview_row(task: TaskResource, prefix: str) -> str:
-    _, tone = STATUS_ICONS[task.status]
+    (_, tone), percent = STATUS_ICONS[task.status], short_row(task)["percent"]
     return (
         f'<a class="ac-tone-{tone}" href="{prefix}/tasks/{escape(task.id)}">'
         f'<bdi class="ac-truncate">{escape(task.name)}</bdi><span class="ac-pill">{t(f"state.{task.status}")}</span>'
-        f'<span class="ac-bar"><i style="width:{task.progress:.0f}%"></i></span></a>'
+        f'<span class="ac-bar"><i style="width:{percent:.0f}%"></i></span></a>'
     )
 
 

@@ -133,7 +133,7 @@ class TaskPage:
                 self._layout.send({"type": "task_removed"})
 
     async def _send_details(self, task: TaskResource) -> None:
-        runs = task.status == "downloading" or (task.status == "completed" and may_seed(task.options))
+        runs = task.status == "downloading" or (task.status in ("delivering", "completed") and may_seed(task.options))
         version = (task.status, task.dir, task.options)
         if not runs and version == self._details_version:
             return

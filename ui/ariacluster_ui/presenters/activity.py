@@ -24,6 +24,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "task_edited": ("pencil", "plain"),
     "task_canceled": ("ban", "plain"),
     "task_removed": ("trash-2", "plain"),
+    "files_kept": ("shield", "warn"),
     "node_joined": ("log-in", "ok"),
     "node_left": ("log-out", "plain"),
     "node_lost": ("cloud-off", "error"),
@@ -50,7 +51,7 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
 EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "done": ("task_completed",),
     "failed": ("task_failed", "task_attempt_failed", "task_error", "task_lost"),
-    "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith("task_")),
+    "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith(("task_", "files_"))),
     "nodes": tuple(kind for kind in EVENT_ICONS if kind.startswith("node_")),
     "leader": tuple(kind for kind in EVENT_ICONS if kind.startswith(("leader_", "majority_", "cluster_"))),
     "settings": ("settings_changed", "node_limits_changed"),

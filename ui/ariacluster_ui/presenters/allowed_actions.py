@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter
-from ariacluster.protocol.resources import BulkResult
+from ariacluster.protocol.resources import BulkResult, TaskResource
 from ariacluster_ui.i18n import translate
 
 
@@ -25,6 +25,8 @@ class Action(NamedTuple):
     """Opens a dialog with a form."""
     bulk: bool = True
     """Works for many downloads at once."""
+    request: str = ""
+    """Its name in the API, if that differs."""
 
 
 ACTIONS: dict[str, Action] = {
@@ -33,11 +35,14 @@ ACTIONS: dict[str, Action] = {
     "retry": Action("rotate-ccw", next_status="pending"),
     "copy": Action("copy", form=True),
     "move": Action("move", form=True),
+    "verify": Action("shield"),
     "edit": Action("pencil", form=True),
+    "edit_delivery": Action("pencil", form=True, bulk=False),
     "relink": Action("link", form=True, bulk=False),
     "keep": Action("check", bulk=False),
     "trust": Action("log-in", form=True, bulk=False),
     "cancel": Action("ban", final=True),
+    "cancel_copies": Action("ban", bulk=False, request="cancel"),
     "remove": Action("trash-2", final=True, delayed=True),
     "delete": Action("trash-2", final=True),
     "share": Action("external-link", form=True, bulk=False),
@@ -48,12 +53,25 @@ ALLOWED_ACTIONS: dict[str, tuple[str, ...]] = {
     "pending": ("pause", "edit", "move", "relink", "cancel", "remove"),
     "queued": ("pause", "edit", "move", "relink", "cancel", "remove"),
     "downloading": ("pause", "edit", "move", "relink", "cancel", "remove"),
+    "delivering": ("edit_delivery", "cancel", "verify", "remove", "delete"),
     "paused": ("resume", "edit", "relink", "cancel", "remove"),
     "failed": ("retry", "relink", "remove"),
     "canceled": ("retry", "remove"),
-    "completed": ("share", "copy", "move", "remove", "delete"),
+    "completed": ("share", "copy", "move", "verify", "edit_delivery", "remove", "delete"),
 }
 """By status, the most common action first. `keep` and `trust` are offered only with the failures that they repair."""
+
+
+def allowed_actions(task: TaskResource) -> list[str]:
+    """Return the actions that the status of a task and its copies allow."""
+    actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
+    if task.status == "completed" and task.can_cancel_copies:
+        actions.insert(0, "cancel_copies")
+    if task.status == "canceled" and task.locations:
+        actions.append("delete")
+    if task.result and not task.locations:
+        actions = [action for action in actions if action not in ("share", "copy", "move", "edit_delivery")]
+    return ["retry", *actions] if task.can_retry_copies else actions
 
 
 def matching_filter(view: Mapping[str, Any], action: str) -> TaskFilter | None:

@@ -6,9 +6,10 @@ from typing import Any
 from ariacluster.domain.file_types import FILE_TYPES
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.units import parse_size
+from ariacluster_ui.presenters.allowed_actions import ALLOWED_ACTIONS, allowed_actions
 from ariacluster_ui.presenters.tasks import list_query, list_row
 
-FILE_ACTIONS = {"completed": ("share", "copy", "move", "delete")}
+FILE_ACTIONS = {"completed": [action for action in ALLOWED_ACTIONS["completed"] if action != "remove"]}
 
 
 def file_query(view: Mapping[str, Any]) -> dict[str, Any]:
@@ -22,4 +23,5 @@ def file_query(view: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def file_row(task: TaskResource) -> dict[str, Any]:
-    return list_row(task) | {"type": task.file_type or "other"}
+    actions = [action for action in allowed_actions(task) if action != "remove"]
+    return list_row(task) | {"type": task.file_type or "other", "actions": actions}

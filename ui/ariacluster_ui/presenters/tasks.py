@@ -8,16 +8,17 @@ from msgspec.structs import replace
 
 from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.member import host_port
-from ariacluster.protocol.resources import LiveFile, LiveResource, TaskResource
+from ariacluster.protocol.resources import LiveFile, LiveResource, LocationResource, TaskResource, TransferResource
 from ariacluster.protocol.routes import MAX_LIVE_FILES, SORTS
 from ariacluster_ui.i18n import message_or_text
-from ariacluster_ui.presenters.allowed_actions import ALLOWED_ACTIONS
+from ariacluster_ui.presenters.allowed_actions import allowed_actions
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
 
 STATUS_ICONS: dict[str, tuple[str, str]] = {
     "pending": ("clock", "plain"),
     "queued": ("hourglass", "plain"),
     "downloading": ("arrow-down", "accent"),
+    "delivering": ("arrow-right", "seeding"),
     "paused": ("pause", "warn"),
     "completed": ("check", "ok"),
     "failed": ("x", "error"),
@@ -31,9 +32,13 @@ ASSIGNED = ("queued", "downloading", "completed")
 FILE_REASON_PREFIXES = ("copy.", "file_error.")
 """Reason codes with these prefixes describe the files, not the choice of the node."""
 
+TRANSFER_PROGRESS = ("copy.to ", "copy.delivering ")
+"""These reasons only repeat the progress of the transfers."""
+
 LIST_TABS: dict[str, tuple[str, ...]] = {
     "all": (),
     "downloading": ("downloading",),
+    "delivering": ("delivering",),
     "waiting": ("pending", "queued"),
     "paused": ("paused",),
     "completed": ("completed",),
@@ -60,36 +65,46 @@ CELL_LEVELS = 9
 
 
 def short_row(task: TaskResource) -> dict[str, Any]:
+    """The progress of a task that is delivering is that of its transfers, without the blocked ones."""
+    done, speed, percent = task.completed_bytes, task.download_speed, task.progress
+    if task.status == "delivering":
+        moving = [transfer for transfer in task.transfers if not transfer.reason]
+        percent = _percent(sum(one.completed_bytes for one in moving), sum(one.total_bytes for one in moving))
+        done, speed = round(task.total_bytes * percent / 100), sum(one.speed for one in moving) // max(1, len(moving))
     return {
         "id": task.id,
         "name": task.name,
         "node": task.worker_id,
-        "done": task.completed_bytes,
+        "done": done,
         "total": task.total_bytes,
-        "speed": task.download_speed,
-        "percent": task.progress,
+        "speed": speed,
+        "percent": percent,
     }
 
 
 def list_row(task: TaskResource) -> dict[str, Any]:
     """`reason`: why the task waits, or what went wrong. Why its node was chosen is on the task's own page."""
     stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
-    chosen = stored or task.reason_code.startswith("placement.")
+    chosen = stored or task.reason_code.startswith(("placement.", *TRANSFER_PROGRESS))
+    reason = "" if chosen else message_or_text(task.reason_code, task.error_message or task.reason)
+    if task.reason_code.startswith("copy.waiting ") and task.transfers:  # the row already names the node
+        blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
+        reason = message_or_text(blocked.reason_code, blocked.reason)
     return short_row(task) | {
         "status": task.status,
         "kind": kind_of(task),
         "tags": _tags(task),
         "connections": task.connections,
         "priority": task.priority,
-        "reason": "" if chosen else message_or_text(task.reason_code, task.error_message or task.reason),
-        "locations": _locations(task),
+        "reason": reason,
+        "copies": copy_rows(task),
+        "actions": allowed_actions(task),
         "updated": round(task.updated_at.timestamp()),
         "file_count": task.result.file_count if task.result else 0,
     }
 
 
 def detail_row(task: TaskResource) -> dict[str, Any]:
-    files_are_gone = task.reason_code == "file_error.node_removed"
     icon, tone = STATUS_ICONS.get(task.status, ("info", "plain"))
     return short_row(task) | {
         "status": task.status,
@@ -103,7 +118,9 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "assigned": task.status in ASSIGNED
         and task.worker_id is not None
         and not task.reason_code.startswith(FILE_REASON_PREFIXES),
-        "locations": _locations(task),
+        "copies": copy_rows(task),
+        "wanted_copies": task.copies,
+        "deliver_to": task.deliver_to,
         "advice": _advice(task),
         "connections": task.connections,
         "attempt": task.attempt,
@@ -130,8 +147,29 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "created": round(task.created_at.timestamp()),
         "updated": round(task.updated_at.timestamp()),
         "not_before": round(task.not_before.timestamp()) if task.not_before else None,
-        "actions": ["retry", "remove"] if files_are_gone else list(ALLOWED_ACTIONS.get(task.status, ("remove",))),
+        "actions": allowed_actions(task),
     }
+
+
+def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
+    """Return the copies, then the transfers. `state`: a key of `COPY_STATES` in `static/js/files/copies.js`. `intact`: the
+    node can send the files while it is online. `percent`: only while they are copied or verified."""
+
+    def row(one: LocationResource | TransferResource, state: str) -> dict[str, Any]:
+        return {"node": one.node.id, "state": state, "reason": message_or_text(one.reason_code, one.reason)}
+
+    rows = []
+    for place in (*task.locations, *task.damaged):
+        state = "surplus" if place.surplus and place.state == "stored" else place.state
+        rows.append(row(place, state) | {"path": place.path, "intact": state not in ("damaged", "away")})
+        if place.verifying and place.online:
+            rows[-1] |= {"state": "verifying", "percent": _percent(place.verified_bytes, task.total_bytes)}
+    for transfer in task.transfers:
+        rows.append(row(transfer, transfer.state))
+        if transfer.state == "running":
+            done, total = transfer.completed_bytes, transfer.total_bytes
+            rows[-1] |= {"percent": _percent(done, total), "done": done, "total": total, "speed": transfer.speed}
+    return rows
 
 
 def live_row(live: LiveResource) -> dict[str, Any]:
@@ -217,13 +255,15 @@ def _advice(task: TaskResource) -> dict[str, Any] | None:
         return {"text": "task.advice.trust", "actions": ["trust"]}
     if task.can_keep:
         return {"text": "task.advice.keep", "actions": ["relink", "keep"]}
+    if task.status == "completed" and task.can_retry_copies and not task.locations:
+        return {"text": "task.advice.lost", "actions": ["retry"]}
     if task.needs_link:
         return {"text": "task.advice.link", "actions": ["relink"]}
     return {"text": "task.advice.retry", "actions": ["retry"]} if task.status == "failed" else None
 
 
-def _locations(task: TaskResource) -> list[dict[str, str]]:
-    return [{"node": place.node.id, "path": place.path} for place in task.locations]
+def _percent(done: int, total: int) -> float:
+    return min(100.0, round(100 * done / total, 2)) if total else 0.0
 
 
 def _tags(task: TaskResource) -> list[str]:

@@ -1,6 +1,6 @@
 // The finished files of all nodes: the list of downloads with its selection, paging and actions, but other filters and rows.
 import { queryParams } from "ariacluster";
-import { isOnline, isViewable } from "ariacluster/files/locations.js";
+import { isReadable, isViewable } from "ariacluster/files/copies.js";
 import { ColumnHeaders } from "ariacluster/task_list/header_row.js";
 import TaskList from "ariacluster/task_list/table.js";
 import { TaskRow } from "ariacluster/task_list/cells.js";
@@ -47,7 +47,7 @@ const FileHeaders = {
   extends: ColumnHeaders,
   template: `
 <template v-for="c in columns" :key="c.id"><span v-if="['name', 'eta', 'node', 'size'].includes(c.id)" role="columnheader" :class="['ac-td-' + c.id, c.numeric && 'ac-right']" :aria-sort="c.order">
-  <template v-if="c.id === 'node'">{{ t('nav.nodes') }}</template>
+  <template v-if="c.id === 'node'">{{ t('add.copies') }}</template>
   <button v-else type="button" @click="$emit('sort', c.key)">{{ c.label }}<Icon v-if="c.order" :name="c.order === 'ascending' ? 'arrow-up' : 'arrow-down'"/></button>
 </span></template>`,
 };
@@ -59,10 +59,10 @@ const FileRow = {
       return this.task.file_count > 1 ? "folder" : TYPE_ICONS[this.task.type];
     },
     path() {
-      return this.task.locations.find(isOnline)?.path || "";
+      return this.task.copies.find(isReadable)?.path || "";
     },
   },
-  methods: { isOnline, isViewable },
+  methods: { isViewable },
   template: `
 <div role="row" :data-task="task.id" :class="['ac-tr', selected && 'ac-selected-row', current && 'ac-current']">
   <span role="cell" class="ac-td-check"><input type="checkbox" :checked="selected" :aria-label="t('tasks.select', {name: task.name})" @click.stop="toggle"></span>
@@ -72,7 +72,7 @@ const FileRow = {
       <span v-if="task.file_count > 1" class="ac-tag">{{ t('files.count', {n: task.file_count}) }}</span>
       <bdi :class="['ac-truncate', 'ac-reason', !fileLink && 'ac-danger', !reason && 'ac-desktop-only']" :title="reason || path">{{ reason || path }}</bdi></small></span></span>
   <span role="cell" class="ac-td-eta ac-right ac-num ac-muted">{{ time }}</span>
-  <span role="cell" class="ac-td-node"><span v-for="place in task.locations" :key="place.node" :title="place.path"><NodeChip :id="place.node"/><small v-if="!isOnline(place)" class="ac-muted">({{ t('files.offline') }})</small></span></span>
+  <span role="cell" class="ac-td-node"><CopyPills :copies="task.copies"/></span>
   <span role="cell" class="ac-td-size ac-right ac-num">{{ size(task.total) }}</span>
   <span role="cell" class="ac-td-actions">
     <a v-if="task.file_count === 1 && isViewable(path)" class="ac-icon-button" target="_blank" :href="fileLink + '?inline=true'" :aria-label="t('files.open') + ': ' + task.name" :title="t('files.open')" @click.stop><Icon name="eye"/></a>

@@ -1,15 +1,15 @@
 // One row of the list, a card on a phone. A component of its own, so that a change redraws only this row.
 import { Icon, NodeChip, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
-import { awayText, downloadUrl, isOnline } from "ariacluster/files/locations.js";
+import { CopyPills, awayText, downloadUrl, isOnline } from "ariacluster/files/copies.js";
 
 const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link" };
 
-const isRunning = (task) => task.status === "downloading";
+const isRunning = (task) => task.status === "downloading" || (task.status === "delivering" && task.speed > 0);
 
 // The time left of a running download; for finished ones, the time since the last change.
 function timeText(task, minute) {
   if (isRunning(task)) return format.timeLeft(task.done, task.total, task.speed);
-  return ["pending", "queued"].includes(task.status) ? "" : format.ago(minute - task.updated);
+  return ["pending", "queued", "delivering"].includes(task.status) ? "" : format.ago(minute - task.updated);
 }
 
 // These cells change all the time. As a component of their own, they don't make Vue render the rest of the row again.
@@ -17,7 +17,7 @@ const ProgressCells = {
   props: { task: Object, tone: String, minute: Number },
   computed: {
     running: ({ task }) => isRunning(task),
-    connections: ({ task }) => t("tasks.connections", { n: task.connections }),
+    connections: ({ task }) => (task.connections ? t("tasks.connections", { n: task.connections }) : null),
   },
   methods: { timeText, speed: format.speed, percent: format.percent },
   template: `
@@ -27,7 +27,7 @@ const ProgressCells = {
 };
 
 export const TaskRow = {
-  components: { Icon, NodeChip, ProgressCells },
+  components: { CopyPills, Icon, NodeChip, ProgressCells },
   // `icon` is [name, tone]; `minute` is the current time, rounded; `action` is the most common one.
   props: {
     task: Object,
@@ -50,6 +50,10 @@ export const TaskRow = {
       if (isRunning(this.task) && !isOnline(this.task))
         return t("tasks.node_offline", { node: nodeName(this.task.node) });
       return awayText(this.task) || translate(this.task.reason);
+    },
+    // The column of the node is enough for a single copy that is simply there.
+    showCopies() {
+      return this.task.copies.some((copy, i) => i || copy.state !== "stored");
     },
     fileLink() {
       return downloadUrl(this.task);
@@ -76,10 +80,10 @@ export const TaskRow = {
     },
   },
   template: `
-<div role="row" :data-task="task.id" :class="['ac-tr', 'ac-status-' + task.status, selected && 'ac-selected-row', current && 'ac-current']">
+<div role="row" :data-task="task.id" :class="['ac-tr', 'ac-status-' + task.status, showCopies && 'ac-with-copies', selected && 'ac-selected-row', current && 'ac-current']">
   <span role="cell" class="ac-td-check"><input type="checkbox" :checked="selected" :aria-label="t('tasks.select', {name: task.name})" @click.stop="toggle"></span>
   <span role="cell" class="ac-td-name"><span class="ac-kind"><Icon :name="kindIcon"/></span><span class="ac-td-text"><a class="ac-truncate" :href="url('/tasks/' + task.id)" :title="task.name"><bdi>{{ task.name }}</bdi></a>
-    <small class="ac-td-meta"><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
+    <small class="ac-td-meta"><CopyPills v-if="showCopies" :copies="task.copies"/><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
   <span role="cell" class="ac-td-status"><span :class="'ac-pill ac-tone-' + icon[1]" :title="t('state.' + task.status)"><Icon :name="icon[0]"/><span class="ac-pill-text">{{ t('state.' + task.status) }}</span></span></span>
   <ProgressCells :task="task" :tone="icon[1]" :minute="minute"/>
   <span role="cell" class="ac-td-node"><NodeChip v-if="task.node" :id="task.node" link/></span>

@@ -115,16 +115,15 @@ export default {
     // Actions that at least one of the selected downloads allows.
     bulkActions() {
       const tab = this.tabs[this.show];
-      const selected = this.rows.filter((task) => this.selected.has(task.id)).map((task) => task.status);
-      const states = !this.allMatching ? selected : tab.length ? tab : Object.keys(this.allowed);
-      return Object.keys(this.actions).filter(
-        (action) => this.actions[action].bulk && states.some((status) => this.isAllowed(status, action)),
-      );
+      const allowed = this.allMatching
+        ? (tab.length ? tab : Object.keys(this.allowed)).flatMap((status) => this.allowed[status])
+        : this.rows.filter((task) => this.selected.has(task.id)).flatMap((task) => task.actions);
+      return Object.keys(this.actions).filter((action) => this.actions[action].bulk && allowed.includes(action));
     },
     menuItems() {
       const { task, bulk } = this.menu;
       const shortcuts = { pause: "P", resume: "P", remove: t("key.delete") };
-      const actions = bulk ? this.bulkActions : this.allowed[task.status] || ["remove"];
+      const actions = bulk ? this.bulkActions : task.actions;
       const items = actions.map((id) => ({
         id,
         icon: this.actions[id].icon,
@@ -168,11 +167,8 @@ export default {
     iconOf(task) {
       return this.icons[task.status] || ["info", "plain"];
     },
-    isAllowed(status, action) {
-      return (this.allowed[status] || ["remove"]).includes(action);
-    },
     mainAction(task) {
-      return ["pause", "resume", "retry"].find((action) => this.isAllowed(task.status, action));
+      return ["pause", "resume", "retry"].find((action) => task.actions.includes(action));
     },
     // -- view
     changeView(changes) {
@@ -300,8 +296,10 @@ export default {
       const { next_status: status, delayed } = this.actions[action];
       if (!delayed && !status) return;
       if (delayed) this.leaveRows(ids);
-      const result = delayed ? { removed: true } : { fields: { status, speed: 0, reason: "" } };
-      const rows = this.rows.filter((task) => ids.has(task.id) && this.isAllowed(task.status, action));
+      const result = delayed ? { removed: true } : { fields: { status, speed: 0, reason: "", actions: this.allowed[status] } };
+      // A download that has its files may keep its status: a retry can be about one of its copies.
+      const changes = (task) => task.actions.includes(action) && (delayed || !task.file_count);
+      const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
       this.expected = {
         ...this.expected,
         ...Object.fromEntries(rows.map((task) => [task.id, { request: this.requestNumber, ...result }])),
@@ -317,7 +315,7 @@ export default {
       const rows = this.rows.filter((task) =>
         ids ? ids.includes(task.id) : this.allMatching || this.selected.has(task.id),
       );
-      const action = ["pause", "resume"].find((name) => rows.some((task) => this.isAllowed(task.status, name)));
+      const action = ["pause", "resume"].find((name) => rows.some((task) => task.actions.includes(name)));
       if (action) this.run(action, ids);
     },
     // -- pointer

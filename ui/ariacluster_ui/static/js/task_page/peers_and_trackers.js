@@ -7,7 +7,8 @@ export const TorrentCard = {
   computed: {
     facts() {
       const { seeders, up, uploaded, peers } = this.live;
-      const { done, status, updated } = this.task;
+      const { status, updated } = this.task;
+      const done = status === "delivering" ? this.task.total : this.task.done;
       const facts = [
         [t("task.peers"), t("task.peers_of", { n: peers.length, seeders })],
         [t("task.uploaded"), format.size(uploaded) + (up ? ` (${format.speed(up)})` : "")],

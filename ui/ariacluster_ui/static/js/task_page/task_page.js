@@ -1,4 +1,4 @@
-// The page of one download: progress, pieces, files, links, failed attempts and history.
+// The page of one download: progress, pieces, copies, files, links, failed attempts and history.
 import {
   Icon,
   Menu,
@@ -15,7 +15,7 @@ import {
   translate,
   url,
 } from "ariacluster";
-import { awayText, downloadUrl, isOnline, isViewable } from "ariacluster/files/locations.js";
+import { CopiesCard, awayText, downloadUrl, isViewable } from "ariacluster/files/copies.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
 const VISIBLE_ACTIONS = 2; // the others are in the menu
@@ -24,7 +24,7 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { Icon, Menu, NodeChip, TorrentCard },
+  components: { CopiesCard, Icon, Menu, NodeChip, TorrentCard },
   props: { icons: Object },
   emits: ["action", "choose", "ready"],
   data: () => ({
@@ -90,8 +90,9 @@ export default {
       return this.task.actions.filter((action) => !this.task.advice?.actions.includes(action));
     },
     visibleActions() {
-      if (this.task.locations.length) return []; // its main action is the download of the files
-      return this.otherActions.slice(0, VISIBLE_ACTIONS);
+      const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
+      // The main action of a completed download is to get its files.
+      return this.task.status === "completed" ? first.filter((id) => ["retry", "cancel_copies"].includes(id)) : first;
     },
     menu() {
       const items = this.otherActions.slice(this.visibleActions.length).map((id) => ({
@@ -138,6 +139,9 @@ export default {
       ];
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
       if (task.only_node) facts.push({ name: t("task.pinned"), text: nodeName(task.only_node) });
+      const named = (value) => (value === "all" ? t("task.delivery.all") : nodeName(value));
+      if (task.deliver_to) facts.push({ name: t("task.deliver_to"), text: named(task.deliver_to) });
+      if (task.wanted_copies) facts.push({ name: t("add.copies"), text: named(task.wanted_copies) });
       if (task.not_before > state.now)
         facts.push({ name: t("task.not_before"), text: format.dateTime(task.not_before) });
       if (task.checksum) facts.push({ name: t("task.checksum"), text: task.checksum, mono: true });
@@ -195,7 +199,6 @@ export default {
     dateTime: format.dateTime,
     age: (at) => format.age(Math.max(0, state.now - at)),
     isViewable,
-    isOnline,
     nodeName,
     isSafe: (link) => SAFE_LINK.test(link),
     run(action) {
@@ -217,21 +220,19 @@ export default {
         <span v-if="task.priority !== 'normal'" class="ac-tag"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span>
         <span v-for="tag in task.tags" :key="tag" class="ac-tag"><Icon name="tag"/><bdi class="ac-truncate">{{ tag }}</bdi></span></span>
       <span class="ac-task-actions">
-        <a v-if="fileLink" class="ac-button ac-primary" download :href="fileLink"><Icon name="download"/>{{ t(task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
+        <a v-if="fileLink && task.status !== 'delivering'" class="ac-button ac-primary" download :href="fileLink"><Icon name="download"/>{{ t(task.file_count > 1 ? 'files.download_zip' : 'files.download') }}</a>
         <button v-for="action in visibleActions" :key="action" type="button" :class="['ac-button', ['remove', 'delete'].includes(action) && 'ac-danger']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button>
         <Menu :items="menu" :label="t('task.menu')" @pick="run"/></span>
     </div>
     <div class="ac-task-status">
       <b v-if="task.total || task.status === 'completed'" class="ac-task-percent ac-num">{{ percent(task.percent) }}</b><b v-else class="ac-task-percent ac-unknown">{{ t('task.unknown_size') }}</b>
       <span v-if="task.total || task.done" class="ac-muted ac-num">{{ sizeText }}</span>
-      <span class="ac-task-speed"><template v-if="task.status === 'downloading' && task.speed >= 1"><b class="ac-num">{{ speed(task.speed) }}</b><small v-if="timeLeft !== '—'">{{ t('task.left', {time: timeLeft}) }}</small></template><small v-else-if="task.status === 'downloading'">{{ t('task.stalled') }}</small>
+      <span class="ac-task-speed"><template v-if="task.speed >= 1"><b class="ac-num">{{ speed(task.speed) }}</b><small v-if="timeLeft !== '—'">{{ t('task.left', {time: timeLeft}) }}</small></template><small v-else-if="task.status === 'downloading'">{{ t('task.stalled') }}</small>
         <NodeChip v-if="task.node" :id="task.node" link/></span>
     </div>
     <div :class="'ac-bar ac-tone-' + (task.status === 'downloading' ? 'accent' : task.tone)" role="progressbar" :aria-label="t('task.progress')" aria-valuemin="0" aria-valuemax="100" :aria-valuenow="Math.floor(task.percent)"><i :style="{width: task.percent + '%'}"></i></div>
     <div v-if="task.advice" class="ac-task-error" role="status"><Icon name="circle-alert"/><div><p>{{ reason }}</p><small>{{ t(task.advice.text) }}</small></div>
       <button v-for="(action, i) in task.advice.actions" :key="action" type="button" :class="['ac-button', !i && 'ac-primary']" @click="run(action)"><Icon :name="icons[action]"/>{{ t('task.do.' + action) }}</button></div>
-    <div v-for="place in task.locations" :key="place.node" class="ac-task-place"><Icon name="folder"/><span><b>{{ nodeName(place.node) }}:</b> <bdi class="ac-mono">{{ place.path }}</bdi> <small v-if="!isOnline(place)">({{ t('files.offline') }})</small></span>
-      <button type="button" class="ac-icon-button" :aria-label="t('files.copy_path')" :title="t('files.copy_path')" @click="copy(place.path)"><Icon name="copy"/></button></div>
     <p v-if="away" class="ac-warning">{{ away }}</p>
     <p v-else-if="reason && !task.advice" class="ac-task-reason"><Icon name="info"/><span><b v-if="task.assigned">{{ t('task.chosen_because') }}</b> {{ reason }}</span></p>
     <template v-if="task.status === 'downloading' && task.speed >= 1"><h2>{{ t('task.speed') }} <small>{{ t('task.speed_span', {time: duration(speeds.length || 1)}) }}</small></h2>
@@ -239,6 +240,7 @@ export default {
     <template v-if="live && live.cells"><h2>{{ t('task.pieces') }} <small>{{ t('task.pieces_of', {n: live.pieces, size: size(live.piece_length)}) }}</small></h2>
       <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
   </section>
+  <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
   <section class="ac-card ac-task-files"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
     <button v-if="live?.selectable" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <ul v-if="files.length" class="ac-list"><li v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :class="['ac-file', !f.selected && 'ac-unselected']"><Icon name="file-down"/><a v-if="f.link && f.percent === 100" class="ac-truncate" download :href="f.link" :title="f.path"><bdi>{{ f.path }}</bdi></a><bdi v-else class="ac-truncate" :title="f.path">{{ f.path }}</bdi>

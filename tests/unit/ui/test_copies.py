@@ -1,0 +1,80 @@
+"""Copies and transfers in the rows of downloads, and the actions that they allow."""
+
+from typing import Any
+
+import pytest
+
+from ariacluster.messages import message
+from ariacluster.protocol.resources import LocationResource, NamedId, ResultResource, TaskResource, TransferResource
+from ariacluster_ui.presenters.allowed_actions import allowed_actions
+from ariacluster_ui.presenters.files import file_row
+from ariacluster_ui.presenters.tasks import copy_rows, detail_row, list_row
+from tests.support.resources import completed, task
+
+NAS = NamedId("id-nas", "nas")
+RUNNING = TransferResource(node=NAS, state="running", completed_bytes=400, total_bytes=1000, speed=50)
+BLOCKED = TransferResource(node=NamedId("id-pi", "pi"), state="failed", total_bytes=1000, reason="The disk is full.")
+DAMAGED = LocationResource(node=NAS, path="/nas/file.bin", state="damaged", reason="It was changed.")
+
+
+def finished(**changes: Any) -> TaskResource:
+    return task(1, **completed(1000) | {"result": ResultResource(total_bytes=1000, file_count=1)} | changes)
+
+
+@pytest.mark.parametrize(
+    ("transfers", "progress"), [([RUNNING, BLOCKED], (40, 400, 50)), ([BLOCKED], (0, 0, 0)), ([], (0, 0, 0))]
+)
+def test_delivering_task_has_the_progress_of_transfers_that_are_not_blocked(
+    transfers: list[TransferResource], progress: tuple[int, int, int]
+) -> None:
+    row = list_row(finished(status="delivering", transfers=transfers))
+    assert (row["percent"], row["done"], row["speed"]) == progress
+
+
+def test_completed_task_stays_complete_while_it_is_copied() -> None:
+    row = list_row(finished(transfers=[RUNNING], reason_code=message("copy.to", nodes=["nas"], percent=40)))
+    assert (row["percent"], row["reason"], row["copies"][-1]["percent"]) == (100, "", 40)
+
+
+def test_row_says_what_a_delivery_waits_for() -> None:
+    reason = message("copy.waiting", node="pi", reason=BLOCKED.reason)
+    waiting = finished(status="delivering", transfers=[BLOCKED], reason_code=reason)
+    assert (list_row(waiting)["reason"], detail_row(waiting)["reason"]) == (BLOCKED.reason, reason)
+    assert detail_row(waiting)["copies"][-1]["reason"] == BLOCKED.reason
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [
+        ({}, ("stored", True, None)),
+        ({"surplus": True}, ("surplus", True, None)),
+        ({"state": "away", "online": False}, ("away", False, None)),
+        ({"verifying": True, "verified_bytes": 250}, ("verifying", True, 25)),
+        ({"verifying": True, "state": "damaged"}, ("verifying", False, 0)),
+        ({"verifying": True, "online": False}, ("stored", True, None)),
+    ],
+)
+def test_state_of_a_copy(fields: dict[str, Any], shown: tuple[object, ...]) -> None:
+    [row] = copy_rows(finished(locations=[LocationResource(node=NAS, path="/nas/file.bin", **fields)]))
+    assert (row["state"], row["intact"], row.get("percent")) == shown
+
+
+@pytest.mark.parametrize(
+    ("changes", "offered", "missing"),
+    [
+        ({}, {"verify", "copy", "move"}, {"retry", "cancel", "cancel_copies"}),
+        ({"status": "delivering", "can_cancel_copies": True}, {"cancel", "edit_delivery"}, {"pause", "cancel_copies"}),
+        ({"status": "delivering", "can_retry_copies": True}, {"retry"}, {"move", "edit"}),
+        ({"status": "canceled"}, {"retry", "delete"}, {"copy"}),
+        ({"can_cancel_copies": True, "can_retry_copies": True}, {"cancel_copies", "retry"}, {"cancel"}),
+        ({"locations": [], "damaged": [DAMAGED], "can_retry_copies": True}, {"retry", "verify"}, {"share", "copy"}),
+    ],
+)
+def test_actions_depend_on_the_copies(changes: dict[str, Any], offered: set[str], missing: set[str]) -> None:
+    assert set(allowed_actions(finished(**changes))) & (offered | missing) == offered
+
+
+def test_lost_files_can_be_downloaded_again_from_their_page_and_the_list_of_files() -> None:
+    lost = finished(locations=[], damaged=[DAMAGED], can_retry_copies=True)
+    assert detail_row(lost)["advice"]["actions"] == ["retry"]
+    assert file_row(lost)["actions"] == ["retry", "verify", "delete"]
