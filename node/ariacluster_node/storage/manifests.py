@@ -123,9 +123,14 @@ class Manifests:
                 return
             self._is_current = True
             try:
-                with self._connect():
+                with self._connect() as connection:
                     self._read_journals()
+                    changes = connection.total_changes
                     yield
+                    if connection.total_changes == changes:
+                        # The journals can be read again, and deleting files must work on a full disk.
+                        with suppress(sqlite3.OperationalError):
+                            connection.commit()
             except sqlite3.Error as error:
                 if type(error) is sqlite3.DatabaseError:  # its subclasses don't mean that the file is damaged
                     self._delete_index()

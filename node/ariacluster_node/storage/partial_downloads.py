@@ -12,7 +12,6 @@ import structlog
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import fit, numbered, split_path
-from ariacluster.messages import message
 from ariacluster_node.storage.interface import ListedFile, Listing, StagedFile
 from ariacluster_node.storage.safe_paths import list_tree, open_regular, sync_path
 from ariacluster_node.storage.transfer import MAX_SEGMENTS
@@ -235,19 +234,21 @@ def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
 
 def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) -> None:
     """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`. Control files come last,
-    so that an incomplete download is never resumed."""
+    so that an incomplete download is never resumed; opening the folder deletes files without one."""
+    paths = [split_path(file.path) for file in listing.files]
+    folders = {data.joinpath(*parts[:depth]) for parts in paths for depth in range(len(parts))}
     controls, sizes = _control_files(listing), {file.path: file.size for file in listing.files}
     numbers = {file.path: str(number) for number, file in enumerate(listing.files, 1)}
     for path in controls:
-        _check_control_file((incoming / numbers[path]).read_bytes(), sizes.get(path.removesuffix(SUFFIX)))
+        with (incoming / numbers[path]).open("rb") as file:
+            _check_control_file(file.read(MAX_CONTROL_BYTES), sizes.get(path.removesuffix(SUFFIX)))
     if checksum:
         algorithm, _, expected = checksum.replace("-", "").partition("=")
         with (incoming / "1").open("rb") as file:
             if hashlib.file_digest(file, algorithm).hexdigest() != expected:
                 raise Unavailable("file_error.damaged", name=listing.files[0].path)
-    folders = {folder for path in numbers for folder in _folders(data, path)}
-    for paths in (numbers.keys() - controls, controls):
-        for path in paths:
+    for batch in (numbers.keys() - controls, controls):
+        for path in batch:
             (data / path).parent.mkdir(parents=True, exist_ok=True)
             (data / path).touch(exist_ok=False)  # this disk may take two names for one
             os.replace(incoming / numbers[path], data / path)
@@ -259,30 +260,6 @@ def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) 
     incoming.rmdir()
 
 
-def check_listing(partial: Listing) -> None:
-    """Raise `InvalidInput` if another node's partial download has unsafe paths, or files that can't be resumed."""
-    if not (partial.files and partial.is_complete):
-        raise _invalid(message("partial.file_count", count=str(len(partial.files))))
-    controls = _control_files(partial)
-    paths: set[str] = set()
-    above: set[str] = set()
-    for file in partial.files:
-        parts = split_path(file.path)
-        if file.path in paths:
-            raise _invalid(message("partial.twice", path=repr(file.path)))
-        paths.add(file.path)
-        tops = ["/".join(parts[: n + 1]) for n in range(len(parts))]
-        above.update(tops[:-1])
-        if file.path not in controls and file.path != VERSIONS and not any(top + SUFFIX in controls for top in tops):
-            raise _invalid(message("partial.no_control_file", path=repr(file.path)))
-        if file.path in controls and file.size > MAX_CONTROL_BYTES:
-            raise _invalid(message("partial.too_large", path=repr(file.path), size=str(file.size), count="1"))
-    if clash := above & paths:
-        raise _invalid(message("partial.file_and_folder", path=repr(min(clash))))
-    if controls == paths:
-        raise _invalid("partial.only_control_files")
-
-
 def _control_files(partial: Listing) -> set[str]:
     """Return the files that are control files of other files or folders."""
     tops: set[str] = set()
@@ -291,16 +268,6 @@ def _control_files(partial: Listing) -> set[str]:
         tops.update("/".join(parts[: n + 1]) for n in range(len(parts)))
     named = {file.path for file in partial.files if file.path.endswith(SUFFIX)}
     return {path for path in named if path.removesuffix(SUFFIX) in tops}
-
-
-def _invalid(reason: str) -> InvalidInput:
-    return InvalidInput("partial.invalid", reason=reason, field="files")
-
-
-def _folders(data: Path, path: str) -> list[Path]:
-    """Return the folders from `data` down to the parent of `path`."""
-    parts = split_path(path)[:-1]
-    return [data.joinpath(*parts[:n]) for n in range(len(parts) + 1)]
 
 
 # -- complete downloads ------------------------------------------------------------------------------------------------

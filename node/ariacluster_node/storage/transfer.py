@@ -230,17 +230,17 @@ class Transfer:
 
 def check_lengths(listing: Listing) -> None:
     """Raise `InvalidInput` if the sizes and segments in another node's listing are too large or don't fit each other."""
-    if len(listing.files) > MAX_FILES:
-        raise InvalidInput("partial.file_count", count=str(len(listing.files)))
-    for file in listing.files:
-        if not 0 <= file.size <= MAX_FILE_BYTES or len(file.segments) > MAX_SEGMENTS or abs(file.modified) >= 1 << 63:
-            raise InvalidInput(
-                "partial.too_large", path=repr(file.path), size=str(file.size), count=str(len(file.segments))
-            )
-        end = 0
-        for start, length in file.segments:
-            if start < end or length <= 0 or (end := start + length) > file.size:
-                raise InvalidInput("partial.segments", path=repr(file.path))
+    if len(listing.files) > MAX_FILES or not all(map(_is_plausible, listing.files)):
+        raise InvalidInput("partial.invalid", field="files")
+
+
+def _is_plausible(file: ListedFile) -> bool:
+    end = 0
+    for start, length in file.segments:
+        if start < end or length <= 0:
+            return False
+        end = start + length
+    return end <= file.size <= MAX_FILE_BYTES and len(file.segments) <= MAX_SEGMENTS and abs(file.modified) < 1 << 63
 
 
 class IncomingFiles:

@@ -19,7 +19,6 @@ from ariacluster_node.state.file_locations import folders_of, senders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage import transfer
 from ariacluster_node.storage.interface import DownloadStorage, Listing, PublishRequest, Source, StagedFile
-from ariacluster_node.storage.partial_downloads import check_listing
 from ariacluster_node.system.concurrency import Throttle, race
 from ariacluster_node.worker.reconcile import Transfer, content_hash
 
@@ -122,7 +121,6 @@ class HandoffTarget:
 
         listings: list[Listing] = []
         await race(fetch(), watch_holder())
-        await asyncio.to_thread(check_listing, listings[0])
         await self._storage.finish_receiving(task.id, listings[0])
         return listings[0].length
 

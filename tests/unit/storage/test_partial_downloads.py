@@ -241,39 +241,23 @@ async def test_canceled_transfer_ends_only_after_its_last_write(
 
 
 @pytest.mark.parametrize(
-    "sizes",
-    [
-        *([], [("x", 1)], [("x.aria2", 1)], [("x", 1), ("x", 1), ("x.aria2", 1)]),
-        [("x", 10), ("x.aria2", 1 << 30)],
-        [("x", 10), ("x/y", 10), ("x.aria2", 10)],
-        [("d/" * 100 + "x", 10), ("d.aria2", 10)],
-        *(
-            [(path, 1), (f"{path}.aria2", 1)]
-            for path in (
-                "../x",
-                "/x",
-                "a/../../x",
-                "",
-                ".",
-                "a//x",
-                "a/",
-                "a\0b",
-                "n" * 256,
-                ".ariacluster/x",
-                "\udcff",
-            )
-        ),
-    ],
+    "path",
+    ["../../../../x", "/x", "", ".", "a//x", "a/", "a\0b", "n" * 256, "d/" * 100 + "x", ".ariacluster/x", "\udcff"],
 )
-def test_unsafe_or_unresumable_listing_is_refused(sizes: list[tuple[str, int]]) -> None:
+async def test_unsafe_path_is_refused(folders: LocalDownloadStorage, root: Path, path: str) -> None:
     with pytest.raises(InvalidInput):
-        partial_downloads.check_listing(Listing(files=tuple(whole_file(*one) for one in sizes)))
-
-
-async def test_received_path_cannot_lead_out(folders: LocalDownloadStorage, root: Path) -> None:
-    with pytest.raises(InvalidInput):
-        await take_over(folders, MemorySource({"../../../../x": b"1"}))
+        await take_over(folders, MemorySource({path: b"1", f"{path}.aria2": control_file(1)}))
     assert os.listdir(root) == [".ariacluster"]
+
+
+@pytest.mark.parametrize("paths", [[], ["x"], ["x.aria2"], ["x", "x"], ["x", "x/y", "x.aria2"]])
+async def test_files_that_cannot_be_resumed_never_reach_aria2(folders: LocalDownloadStorage, paths: list[str]) -> None:
+    source = MemorySource({str(number): control_file(MIB) for number in range(len(paths))})
+    arrived = await Transfer(source, await folders.begin_receiving(A)).run()
+    files = tuple(whole_file(path, file.size) for path, file in zip(paths, arrived.files, strict=True))
+    with suppress(Unavailable):
+        await folders.finish_receiving(A, Listing(files=files))
+    assert os.listdir(await folders.open(A, discard_existing=False)) == []
 
 
 async def test_version_record_moves_with_the_partial_file(
@@ -284,7 +268,6 @@ async def test_version_record_moves_with_the_partial_file(
     write(data, PAIR)
     source, target = await folders.partial_source(A), nodes.start(tmp_path / "target", OTHER)
     assert source
-    partial_downloads.check_listing(await source.listing())
     await take_over(target, source)
     assert files_in(await target.open(A, discard_existing=False)) == files_in(data)
     assert await target.current_file_name(A) == "x"

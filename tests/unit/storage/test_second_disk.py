@@ -5,7 +5,7 @@ import errno
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -19,7 +19,7 @@ from tests.support.folders import files_in
 from tests.support.processes import until
 from tests.support.single_calls import discard, publish
 
-from .steps import COPY, FILES, NODE, A, B, Nodes, below, download, faults, power_cuts, receive, refuse, write
+from .steps import COPY, FILES, NODE, OTHER, A, B, Nodes, below, download, faults, power_cuts, receive, refuse, write
 
 WORK = PublishRequest(A, 1, "usb/new", 7)
 WHOLE = {f"new/{name}": data for name, data in FILES.items()}
@@ -168,3 +168,15 @@ async def test_full_download_folder_can_be_emptied(nodes: Nodes, disk: Disk) -> 
         await publish(folders, A, 1, "")
     assert await folders.files.delete(manifest) == []
     assert (await publish(folders, A, 1, "")).result.file_count == 31
+
+
+async def test_files_can_be_deleted_while_the_index_cannot_be_written(nodes: Nodes, tmp_path: Path, disk: Disk) -> None:
+    with closing(LocalDownloadStorage(tmp_path / "shared", OTHER, disk.place)) as folders:
+        write(await folders.open(A, discard_existing=True), FILES)
+        with pytest.raises(OSError, match="No space"):
+            write(disk.place, {"large": bytes(1 << 20)})
+        manifest = await download(nodes.start(folders.root), FILES, B)
+        await discard(folders, A)
+        assert await faults(folders, manifest) == {}
+        assert await folders.files.delete(manifest) == []
+        assert below(folders.root) == {} and await folders.list_staging() == {}
