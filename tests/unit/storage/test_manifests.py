@@ -75,10 +75,11 @@ async def test_later_line_wins_although_its_clock_is_behind(
 )
 async def test_damaged_line_costs_no_other(nodes: Nodes, root: Path, garbage: bytes) -> None:
     await download(nodes.start(root), FILES)
+    manifest = await download(nodes.start(root), FILES, B)
     with journals(root)[0].open("ab") as journal:
         journal.write(garbage)
-    await download(again := nodes.start(root), FILES, B)
-    assert await tasks(again) == await tasks(nodes.start(root, NEW)) == [A, B]
+    await forget(again := nodes.start(root), manifest)
+    assert await tasks(again) == await tasks(nodes.start(root, NEW)) == [A]
 
 
 async def test_half_written_line_of_another_node_is_read_once_it_is_whole(nodes: Nodes, root: Path) -> None:
