@@ -17,32 +17,60 @@ from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived, interrupt_copy
 from tests.lab.test_handoff import lan
 
-UPLINK, LAN = "100mbit", "1gbit"
+HOSTS = 8
+EQUAL, LAN = "100mbit", "1gbit"
+"""The links while a file spreads, and otherwise. Eight faster hosts would wait for the cores of one machine."""
+
 READERS = 50
 NO_TIMEOUT = aiohttp.ClientTimeout()
 MIB = 1024 * 1024
 
 
-async def spread(lab: Lab, origin: LanOrigin, size: int) -> tuple[str, list[Line]]:
-    """Compare `copies: all` with one download followed by one copy. Return also the id of that first task."""
+async def spread(size: int, link: str) -> list[Line]:
+    """Compare `copies: all` with a download to one host. The origin and all hosts have the same link."""
+    async with lan(HOSTS, ()) as (lab, origin):
+        for host in (origin.host, *lab.hosts):
+            await host.shape(link)
+
+        async def seconds(name: str, hosts: list[Host], **fields: str) -> float:
+            began = time.perf_counter()
+            await submit(hosts[0], origin, name, size=size, node=hosts[0].name, options={}, **fields)
+            await arrived(lab, name, *hosts, within=900)
+            return time.perf_counter() - began
+
+        one, everywhere = await seconds("one", lab.hosts[:1]), await seconds("all", lab.hosts, copies="all")
+        sent = {name: origin.served[f"/bytes/{size}/{name}"] / 1e6 for name in ("one", "all")}
+    return [
+        Line(
+            part="spread",
+            what=f"to {HOSTS} hosts, against one",
+            ours=everywhere,
+            best=one,
+            unit="s",
+            ratio=everywhere / one,
+            aim="≤ 1.3",
+        ),
+        Line(
+            part="spread",
+            what="sent by the origin, against the size",
+            ours=sent["all"],
+            best=size / 1e6,
+            unit="MB",
+            ratio=1e6 * sent["all"] / size,
+            aim="≤ 1.01",
+        ),
+    ]
+
+
+async def copy(lab: Lab, origin: LanOrigin, size: int) -> tuple[str, list[Line]]:
+    """Copy a file from the first host to the second. Return also the id of its task."""
     first, second, *_ = lab.hosts
-    began = time.perf_counter()
     task_id = await submit(first, origin, "alone", size=size, node=first.name, options={})
     await all_completed(lab, first, [task_id], within=300)
-    downloaded = time.perf_counter()
+    began = time.perf_counter()
     await first.post(f"/tasks/{task_id}/copy", {"node": second.name})
     await arrived(lab, "alone", second)
-    copied = time.perf_counter()
-    await submit(first, origin, "all", size=size, copies="all", options={})
-    await arrived(lab, "all", *lab.hosts)
-    everywhere = time.perf_counter() - copied
-    served = {name: 100 * origin.served[f"/bytes/{size}/{name}"] / size - 100 for name in ("alone", "all")}
-    return task_id, [
-        Line(part="spread", what="one download", ours=downloaded - began, unit="s"),
-        Line(part="spread", what="one copy", ours=copied - downloaded, unit="s"),
-        Line(part="spread", what="on 4 hosts, against both", ours=everywhere / (copied - began), unit="x", aim="≤ 1.3"),
-        Line(part="spread", what="extra bytes from the origin", ours=served["all"], best=served["alone"], unit="%"),
-    ]
+    return task_id, [Line(part="copy", what="speed", ours=size / 1e6 / (time.perf_counter() - began), unit="MB/s")]
 
 
 async def relay(lab: Lab, task_id: str) -> list[Line]:
@@ -82,18 +110,19 @@ async def _memory(host: Host) -> float:
 
 async def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench files", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="a file of 100 MB instead of 200 MB")
-    quick = parser.parse_args().quick
+    parser.add_argument("--quick", action="store_true", help="files of 100 MB instead of 500 and 200 MB")
+    parser.add_argument("--link", default=EQUAL, help="the speed of all links while a file spreads, in tc's syntax")
+    arguments = parser.parse_args()
+    quick = arguments.quick
     size = 100_000_000 if quick else 200_000_000
     report = Report(size="quick" if quick else "full", cores=os.cpu_count() or 0, load=os.getloadavg()[0])
     began = time.perf_counter()
+    report.lines = await spread(size if quick else 500_000_000, arguments.link)
     async with lan(4) as (lab, origin):
-        await origin.host.shape(UPLINK)
         for host in lab.hosts:
             await host.shape(LAN)
-        task_id, report.lines = await spread(lab, origin, size)
-        report.lines += await relay(lab, task_id)
-        await origin.host.shape(0)
+        task_id, lines = await copy(lab, origin, size)
+        report.lines += lines + await relay(lab, task_id)
         for role, victim in zip(("sender", "receiver"), lab.hosts, strict=False):
             twice = await interrupt_copy(lab, origin, size, victim) / MIB
             report.lines.append(Line(part="sent twice", what=f"{role} killed", ours=twice, unit="MiB", aim="≤ 2"))

@@ -50,12 +50,12 @@ async def downloading(lab: Lab, host: Host, task_id: str, *, least: int = 1) -> 
     return found
 
 
-async def arriving(lab: Lab, host: Host, task_id: str, name: str) -> None:
+async def arriving(lab: Lab, host: Host, task_id: str) -> None:
     """Wait until the first bytes of a hand-off are in the staging folder.
 
     The API is no use here: it lags by seconds, and the transfer may be over by then.
     """
-    place = f"{STAGING}/*/{task_id}/data/{name}"
+    place = f"{STAGING}/*/{task_id}/arriving/*"
 
     async def some() -> bool:
         found = await asyncio.to_thread(lambda: list(host.downloads.glob(place)))
@@ -76,7 +76,12 @@ def on(lab: Lab, task: dict[str, Any]) -> Host:
 
 def staging_leftovers(hosts: Iterable[Host]) -> list[Path]:
     """Return the leftover staging folders."""
-    return sorted(path for host in hosts for path in (host.downloads / STAGING).glob("*/*") if path.is_dir())
+    return sorted(
+        path
+        for host in hosts
+        for path in (host.downloads / STAGING).glob("*/*")
+        if path.is_dir() and (path.name != "copies" or any(path.iterdir()))
+    )
 
 
 async def tidy(lab: Lab, hosts: list[Host], *, within: float = 15.0) -> None:

@@ -1,4 +1,4 @@
-"""A copy between two hosts continues where it stopped, whichever of them crashes."""
+"""Copies between hosts continue where they stopped, whichever side crashes, and receivers pass their bytes on."""
 
 import asyncio
 import re
@@ -17,13 +17,25 @@ HEADER_BYTES = 52
 """IPv4 and TCP with timestamps."""
 
 
-async def arrived(lab: Lab, name: str, *hosts: Host) -> None:
+async def arrived(lab: Lab, name: str, *hosts: Host, within: float = 120) -> None:
     """Wait until these hosts have published the file."""
 
     async def is_there() -> bool:
         return len(found(hosts, name)) == len(hosts)
 
-    await lab.until(is_there, f"{name} is on {hosts}", within=120)
+    await lab.until(is_there, f"{name} is on {hosts}", within=within)
+
+
+async def count_bytes(receiver: Host, name: str, sender: Host) -> None:
+    """Begin to count what the sender's API sends to the receiver."""
+    rule = f"type filter hook input priority 0; ip saddr {sender.address} tcp sport 8000 counter;"
+    await receiver.exec("nft", f"table ip {name} {{ chain count {{ {rule} }}; }}")
+
+
+async def counted_bytes(receiver: Host, name: str) -> int:
+    table = await receiver.exec("nft", f"list table {name}")
+    [(packets, length)] = re.findall(r"packets (\d+) bytes (\d+)", table.output)
+    return int(length) - HEADER_BYTES * int(packets)
 
 
 async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -> int:
@@ -33,12 +45,13 @@ async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -
     name = f"kill-{victim.name}"
     task_id = await submit(other, origin, name, size=size, node=sender.name)
     await all_completed(lab, other, [task_id], within=120)
-    rule = f"type filter hook input priority 0; ip saddr {sender.address} tcp sport 8000 counter;"
-    await receiver.exec("nft", f"table ip {name} {{ chain count {{ {rule} }}; }}")
-    copy = await other.post(f"/tasks/{task_id}/copy", {"node": receiver.name})
+    await count_bytes(receiver, name, sender)
+    await other.post(f"/tasks/{task_id}/copy", {"node": receiver.name})
 
     async def has_part() -> bool:
-        return any(part.stat().st_size > size // 3 for part in receiver.downloads.glob(f"{STAGING}/*/{copy['id']}/*/1"))
+        return any(
+            part.stat().st_size > size // 3 for part in receiver.downloads.glob(f"{STAGING}/*/copies/{task_id}/1")
+        )
 
     await lab.until(has_part, "a third has arrived", within=60)
     await victim.kill()
@@ -46,14 +59,19 @@ async def interrupt_copy(lab: Lab, origin: LanOrigin, size: int, victim: Host) -
     await victim.start(*QUICK)
     await arrived(lab, name, receiver)
     assert await asyncio.to_thread((receiver.downloads / name).read_bytes) == origin.body(f"/bytes/{size}/{name}")
-    [(packets, length)] = re.findall(
-        r"packets (\d+) bytes (\d+)", (await receiver.exec("nft", f"list table {name}")).output
-    )
-    return int(length) - HEADER_BYTES * int(packets) - size
+    return await counted_bytes(receiver, name) - size
 
 
-async def test_copy_resumes_after_crash_of_either_side() -> None:
+async def test_copy_is_passed_on_and_resumes_after_crash_of_either_side() -> None:
     async with lan() as (lab, origin):
+        first, *receivers = lab.hosts
+        for receiver in receivers:
+            await count_bytes(receiver, "spread", first)
+        await submit(first, origin, "all", size=40_000_000, node=first.name, copies="all")
+        await arrived(lab, "all", *lab.hosts)
+        sent = sum([await counted_bytes(receiver, "spread") for receiver in receivers])
+        assert 40_000_000 <= sent < 60_000_000, "the downloader has served both receivers"
+
         await lab.hosts[1].shape("32mbit")
         for victim in lab.hosts[:2]:
             assert 0 <= await interrupt_copy(lab, origin, 12_000_000, victim) <= ALLOWED

@@ -112,7 +112,7 @@ async def test_source_dies_during_the_handoff() -> None:
         target, third = others(lab, source)
         await source.shape("8mbit")  # slow down the transfer
         await third.post(f"/tasks/{task_id}/move", {"node": target.name})
-        await arriving(lab, target, task_id, "big")
+        await arriving(lab, target, task_id)
         await source.kill()
         await source.shape(0)
         assert await whole(lab, origin, task_id, "big", by=third, twice=SIZE) is target
@@ -130,7 +130,7 @@ async def test_target_dies_during_the_handoff() -> None:
         target, third = others(lab, source)
         await source.shape("8mbit")
         await third.post(f"/tasks/{task_id}/move", {"node": target.name})
-        await arriving(lab, target, task_id, "big")
+        await arriving(lab, target, task_id)
         await target.kill()
         assert "transfer complete" not in await target.log_text(), (
             "the transfer had finished, so the data is lost with the target"
