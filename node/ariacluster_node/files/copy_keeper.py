@@ -21,7 +21,7 @@ from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
-from ariacluster_node.state.commands import RecordIncident, SetFolder
+from ariacluster_node.state.commands import SetFolder
 from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -439,7 +439,7 @@ class CopyKeeper:
                     continue  # the worker notices it again when it is done
                 if with_data:
                     for manifest in manifests:
-                        await self._delete(task_id, manifest.id)
+                        await self.work.delete(task_id, manifest.id)
                 elif arrivals := self._fresh_arrivals(task_id):
                     await self.work.drop_removed(self._arrivals[task_id][0], arrivals)
                 done[task_id] = [] if with_data is None else [manifest.id for manifest in manifests]
@@ -450,7 +450,7 @@ class CopyKeeper:
                     shorten(explain(error), MAX_MESSAGE_CHARS),
                 )
                 if is_new:
-                    await self._record(Kind.TASK_ERROR, self.undeleted[task_id])
+                    await self.work.record(Kind.TASK_ERROR, self.undeleted[task_id])
         await self._files.from_manifests(
             lambda manifests: manifests.forget(one for ids in done.values() for one in ids)
         )
@@ -458,16 +458,6 @@ class CopyKeeper:
         for task_id in done:
             self.undeleted.pop(task_id, None)
             self._pauses.pop(task_id, None)
-
-    async def _delete(self, task_id: str, manifest_id: str) -> None:
-        await self._files.check(manifest_id)
-        if kept := await self._files.delete(manifest_id):
-            log.info("changed files kept", task=task_id, files=len(kept), first=kept[0])
-            await self._record(Kind.FILES_KEPT, shorten(kept[0], MAX_MESSAGE_CHARS))
-
-    async def _record(self, kind: Kind, detail: str) -> None:
-        with suppress(AriaClusterError):
-            await self._replica.change(RecordIncident(kind, self._replica.node_id, detail))
 
     # -- hash -----------------------------------------------------------------------------------------------------
 

@@ -2,22 +2,32 @@
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
-from ariacluster_node.files.copy_placement import SOURCE_ERROR
+from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
-from ariacluster_node.state.commands import DropCopy, ReportCopy
+from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy
 from ariacluster_node.state.file_commands import MAX_LOST_FILES
-from ariacluster_node.state.file_locations import Folders, copy_hash, differing_paths, folders_of, may_drop, senders_of
+from ariacluster_node.state.file_locations import (
+    Folders,
+    copy_hash,
+    differing_paths,
+    folders_of,
+    may_drop,
+    senders_of,
+    size_of,
+)
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import Listing
@@ -186,11 +196,12 @@ class CopyWork:
         return FilesRef(task.id, FilesKind.STORED, task.result.manifest), senders
 
     def _upstream(self, task_id: str) -> list[Member]:
-        """Return the nodes before this one in the chain. Deliveries come first. Nodes with speed limits hold nobody up."""
+        """Return the nodes before this one in the chain. Deliveries come first. Nodes with speed limits hold nobody up,
+        and small files need no chain."""
         task, folders = self._current(task_id), self._folders()
         order = sorted(task.copies, key=lambda copy: (copy.job is not CopyJob.DELIVERY, copy.folder))
         chain: list[Member] = []
-        for copy in order:
+        for copy in order if size_of(task) >= MIN_FOLLOWED_BYTES else ():
             if copy.folder == self._files.folder:
                 break
             if copy.folder in folders and folders[copy.folder].takes_files and not copy.error:
@@ -213,7 +224,7 @@ class CopyWork:
         own = await self._contents(task.result.manifest)
         kept, proof = await self._proof(task, others, own, arrivals)
         await self._replica.change(DropCopy(task.id, copy.folder, kept))
-        await self._delete(task.id, task.result.manifest, proof)
+        await self.delete(task.id, task.result.manifest, proof)
         await self._files.from_manifests(
             lambda manifests: manifests.forget([task.result.manifest] if task.result else [])
         )
@@ -231,7 +242,7 @@ class CopyWork:
         """Finish the delivery of a task that was removed from the list the moment it was completed, as importers do."""
         if task.result and may_drop(task, self._files.folder, arrivals):
             proof = Proof(await self._contents(task.result.manifest), min(arrivals.values()) + PROOF_S)
-            await self._delete(task.id, task.result.manifest, proof)
+            await self.delete(task.id, task.result.manifest, proof)
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
         """Delete those files of an attempt that has lost which a copy of the task has, too."""
@@ -239,7 +250,7 @@ class CopyWork:
             return
         _, proof = await self._proof(task, stored, await self._contents(manifest_id), {}, needed=1)
         await self._replica.sync()  # otherwise that attempt might be the newer one
-        if self._current(task.id).result == task.result and not await self._delete(task.id, manifest_id, proof):
+        if self._current(task.id).result == task.result and not await self._files.delete(manifest_id, proof):
             await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
 
     async def prove(self, ref: FilesRef) -> None:
@@ -279,10 +290,19 @@ class CopyWork:
         files, faults, _ = await self._files.check(manifest_id)
         return {file.digests for number, file in files.items() if number not in faults and file.is_hashed}
 
-    async def _delete(self, task_id: str, manifest_id: str, proof: Proof) -> Collection[str]:
+    async def delete(self, task_id: str, manifest_id: str, proof: Proof | None = None) -> None:
+        """Delete the files for a tombstone or with proof, and say in the history if changed ones stay."""
+        if proof is None:
+            await self._files.check(manifest_id)
         kept = await self._files.delete(manifest_id, proof)
-        log.info("copy dropped", task=task_id, files_kept=len(kept))
-        return kept
+        log.debug("files deleted", task=task_id, kept=len(kept))
+        if kept:
+            await self.record(Kind.FILES_KEPT, kept[0])
+
+    async def record(self, kind: Kind, detail: str) -> None:
+        """Add an event to the history, if the cluster takes it now."""
+        with suppress(AriaClusterError):
+            await self._replica.change(RecordIncident(kind, self._replica.node_id, shorten(detail, MAX_MESSAGE_CHARS)))
 
     def _stored(self, task: Task) -> list[str]:
         folders = self._folders()

@@ -202,7 +202,8 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
         copy = replace(_without_job(copy), delivered=before.delivered or before.job is CopyJob.DELIVERY)
         if replaced := task.copy_in(before.replaces):
             task = _with(task, _surplus(replaced), at)
-        if before.state is not CopyState.STORED and (folder := folders_of(state.members).get(copy.folder)):
+        is_news = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
+        if is_news and (folder := folders_of(state.members).get(copy.folder)):
             state.note(Kind.TASK_COPIED, folder.keeper(task).id, task=task)
     state.put(_after_delivery(state, _with(task, copy, at), at))
     return None

@@ -176,11 +176,11 @@ class FinishedDownloads:
                 hashlib.sha256((data / f.path).read_bytes()).digest() if n else b""
                 for f, n in zip(staged, sizes, strict=True)
             ]
-        names = [file.name for file in staged]
+        names, checksum = [file.name for file in staged], (request.checksum or "") if len(staged) == 1 else ""
         if request.name and len(names) == 1 and "/" not in names[0]:
             names = [request.name]
         files = (
-            ManifestFile(name=name, size=size, modified=0, digests=hashed)
+            ManifestFile(name=name, size=size, modified=0, digests=hashed, checksum=checksum)
             for name, size, hashed in zip(names, sizes, digests, strict=True)
         )
         manifest = Manifest(

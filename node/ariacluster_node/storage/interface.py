@@ -119,7 +119,8 @@ class StagedFile(NamedTuple):
 class PublishRequest(NamedTuple):
     """A completed download to publish, see `DownloadStorage.publish_all`. `content_hash`: see `StagingFolder`.
     `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the name that the user has
-    chosen for a download that is one file. `files`: empty for those of an earlier request."""
+    chosen for a download that is one file. `files`: empty for those of an earlier request. `checksum`: the task's, which aria2
+    has verified."""
 
     task_id: str
     attempt: int
@@ -128,6 +129,7 @@ class PublishRequest(NamedTuple):
     seeding: bool = False
     name: str = ""
     files: tuple[StagedFile, ...] = ()
+    checksum: str | None = None
 
 
 class DownloadStorage(Protocol):

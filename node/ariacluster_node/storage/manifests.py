@@ -45,7 +45,8 @@ CREATE INDEX IF NOT EXISTS by_path ON files (path);
 
 class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """A finished file. `name`: its own path below the task's `dir`. `size` in bytes, `modified` in ns since the epoch.
-    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing.
+    `digests`: the SHA-256 of each block that has been hashed so far, as in Syncthing. `checksum`: the user's, as
+    `TYPE=DIGEST`; it stands in for them until then.
 
     The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
     claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
@@ -56,6 +57,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     size: int
     modified: int
     digests: bytes = b""
+    checksum: str = ""
     path: str = ""
     claim: int = 0
     fingerprint: str = ""
@@ -317,9 +319,8 @@ class Manifests:
         self._append(self._new_name(), map(self._load, live))
         for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
             (self._journals / old).unlink(missing_ok=True)
-        self._query(
-            "DELETE FROM manifests WHERE task = '' AND writer = ?", self._node
-        )  # the journal has those that count
+        # Those that still count are read again from the new journal.
+        self._query("DELETE FROM manifests WHERE task = '' AND writer = ?", self._node)
         self._read_journals()
 
 

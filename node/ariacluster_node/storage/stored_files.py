@@ -266,14 +266,24 @@ class StoredFiles:
                 if not is_same:
                     break
                 on_read(min(BLOCKS_PER_STEP * BLOCK_BYTES, entry.size - at // DIGEST_BYTES * BLOCK_BYTES))
+            is_doubted = entry.is_doubted or not (file.is_sure or entry.is_hashed)
+            if is_same and is_doubted and entry.checksum:
+                is_same, is_doubted = await self._has_checksum(file), False
             if not await _read(file.is_untouched):
                 raise NotReady("file_error.changing", name=entry.path)
-        is_doubted = entry.is_doubted or not (file.is_sure or entry.is_hashed)
         intact = replace(entry, fingerprint=file.fingerprint, is_doubted=is_doubted)
         found = intact if is_same else replace(entry, fingerprint="", mismatch=file.fingerprint)
         await _read(self._manifests.note, manifest_id, number, found)
         if not is_same:
             raise Conflict("file_error.changed", name=entry.path, node=self._node_name)
+
+    async def _has_checksum(self, file: StoredFile) -> bool:
+        algorithm, _, expected = file.entry.checksum.replace("-", "").partition("=")
+        hashed = hashlib.new(algorithm)
+        for start in range(0, file.entry.size, BLOCK_BYTES):
+            async with self._hashing:
+                await _read(lambda at: hashed.update(os.pread(file.descriptor, BLOCK_BYTES, at)), start)
+        return hashed.hexdigest() == expected
 
     # -- hash -----------------------------------------------------------------------------------------------------
 
@@ -360,11 +370,11 @@ class StoredFiles:
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
         entry = file.entry
-        if not file.has_its_time:
+        if entry.is_doubted or not file.has_its_time:
             return False
         if not file.is_sure:
             raise NotReady("file_error.changing", name=entry.path)
-        if not (entry.is_hashed and entry.digests in proof.contents) if proof else entry.is_doubted:
+        if proof and not (entry.is_hashed and entry.digests in proof.contents):
             return False
         folder, name = open_parent(self._root, entry.path)
         try:

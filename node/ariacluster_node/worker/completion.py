@@ -118,7 +118,9 @@ class Completion:
     def _request(self, task: Task, content: int) -> PublishRequest:
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
-        return PublishRequest(task.id, task.attempt, task.spec.dir, content, self._seeds(task), name, files)
+        return PublishRequest(
+            task.id, task.attempt, task.spec.dir, content, self._seeds(task), name, files, task.spec.checksum
+        )
 
     def _seeds(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)

@@ -113,7 +113,7 @@ class FakeDownloadStorage:
         await self.disk.wait()
 
     async def _publish(
-        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str, _files: object
+        self, task_id: str, attempt: int, dir: str, content_hash: int | None, seeding: bool, name: str, *_: object
     ) -> Receipt:
         if any(not path.endswith(".aria2") for path in self.staging.get(task_id, {})):
             self.content_hashes[task_id] = content_hash

@@ -16,7 +16,7 @@ import pytest
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.storage import stored_files
-from ariacluster_node.storage.interface import BLOCK_BYTES
+from ariacluster_node.storage.interface import BLOCK_BYTES, PublishRequest, Receipt
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.stored_files import Proof
 
@@ -158,9 +158,7 @@ async def test_size_and_time_decide_until_a_file_is_hashed(folders: LocalDownloa
 
 
 @pytest.mark.parametrize("is_edited", [False, True])
-async def test_file_touched_before_it_was_hashed_is_deleted_only_with_proof(
-    nodes: Nodes, root: Path, is_edited: bool
-) -> None:
+async def test_file_touched_before_it_was_hashed_is_never_deleted(nodes: Nodes, root: Path, is_edited: bool) -> None:
     manifest = await download(folders := nodes.start(root), {"film": LARGE})
     edit(root / "film", b"changed" if is_edited else b"")
     await folders.files.hash(manifest)
@@ -168,7 +166,22 @@ async def test_file_touched_before_it_was_hashed_is_deleted_only_with_proof(
     for one in (folders, other):
         assert await faults(one, manifest) == {}
         assert await one.files.delete(manifest) == ["film"]
-    assert await other.files.delete(manifest, Proof({DIGESTS}, time.time() + 60)) == (["film"] if is_edited else [])
+    assert await other.files.delete(manifest, Proof({DIGESTS}, time.time() + 60)) == ["film"]
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+async def test_checksum_decides_about_file_touched_before_it_was_hashed(
+    folders: LocalDownloadStorage, root: Path, is_edited: bool
+) -> None:
+    write(await folders.open(A, discard_existing=True), {"film": LARGE})
+    [receipt] = await folders.publish_all(
+        [PublishRequest(A, 1, "", checksum=f"sha-1={hashlib.sha1(LARGE).hexdigest()}")]
+    )
+    assert isinstance(receipt, Receipt)
+    edit(root / "film", b"changed" if is_edited else b"")
+    await folders.files.hash(manifest := receipt.result.manifest)
+    assert await faults(folders, manifest) == ({1: Conflict} if is_edited else {})
+    assert await folders.files.delete(manifest) == (["film"] if is_edited else [])
 
 
 async def test_deletion_keeps_what_the_user_changed_or_added(folders: LocalDownloadStorage, root: Path) -> None:
