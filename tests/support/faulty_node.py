@@ -38,7 +38,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "plan": (reconcile, "_follow", lambda task, *_: task.id),
     "observe": (Aria2Downloader, "_folded", lambda _self, gid, _: gid),
     "split": (gateway_jobs, "addresses_to_split", lambda job, *_: job.gid),
-    "verify": (linked_documents, "_check", lambda job, _: job.gid),
+    "verify": (linked_documents, "_check", lambda job, *_: job.gid),
     "flush": (FinishedDownloads, "sync", lambda _self, request: request.task_id),
     "rename": (Publisher, "_run", lambda _self, manifest, _: manifest.task),
     "transfer": (handoff.HandoffTarget, "_hand_off", lambda _self, task: task.id),
