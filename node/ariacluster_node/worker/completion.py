@@ -166,17 +166,18 @@ class Completion:
         return [await outcome_of(self._finish(action)) for action in actions]
 
     async def _finish(self, action: ReportCompleted) -> list[Command]:
-        """Report a published task. Files of an earlier attempt count only if they are unchanged, as another node may be
-        stopped because of them."""
+        """Report a published task. Files of an attempt that has ended count only if they are unchanged: another node
+        may be stopped because of them, or the task may be waiting to replace them."""
         task, receipt = action
-        if receipt.attempt == task.attempt and task.node == self._replica.node_id:
+        is_latest = receipt.attempt == task.attempt and task.node == self._replica.node_id
+        if not ((is_latest and task.assigned_to) or await self._storage.is_intact(task.id)):
+            self._staging.mark_rejected(task.id)
+            return []
+        if is_latest:
             download = self._aria2.downloads.get(task.id)
             return [attempt_completed(task, receipt, download.validator if download else "")]
-        if await self._storage.is_intact(task.id):
-            log.info("completed by an earlier attempt", task=task.id, attempt=receipt.attempt, now=task.attempt)
-            return [completed_earlier(task, receipt, self._replica.node_id)]
-        self._staging.mark_rejected(task.id)
-        return []
+        log.info("completed by an earlier attempt", task=task.id, attempt=receipt.attempt, now=task.attempt)
+        return [completed_earlier(task, receipt, self._replica.node_id)]
 
 
 def _keeping_data(task: Task, failure: Command) -> list[Command]:

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from ariacluster.domain.errors import AriaClusterError, NoLeader, Unavailable
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import MIN_FREE, ClusterSettings
-from ariacluster.domain.task import FailureKind, FileEntry, Priority, Result, TaskSpec, TaskState
+from ariacluster.domain.task import CopyState, FailureKind, FileEntry, Priority, Result, TaskSpec, TaskState
 from ariacluster.messages import to_text
 from ariacluster_node.aria2 import crash_isolation
 from ariacluster_node.aria2.interface import Aria2Limits, Download, Job
@@ -43,6 +43,7 @@ from ariacluster_node.worker.attempt_results import aria2_crashed
 from tests.support import processes
 from tests.support.control_file import control_file
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until, working
+from tests.support.models.copy_cluster import report
 from tests.support.single_calls import publish
 
 A, B, C = "a" * 16, "b" * 16, "c" * 16
@@ -359,6 +360,22 @@ async def test_removed_task_leaves_no_files(site: FakeSite, word: type[Cancel | 
         await site.commit(word(A))
         await until(lambda: not node.downloader.jobs and not node.storage.staging)
     assert node.status_of(A)() == state
+
+
+async def test_lost_files_are_not_reported_again_from_their_staging_folder(site: FakeSite) -> None:
+    """The folder outlives the download while a torrent seeds."""
+    [node] = await site.up("a")
+    await site.commit(*given(A, node))
+    await node.storage.open(A, discard_existing=True)
+    node.storage.put(A, "file.bin", b"1")
+    [receipt] = await node.storage.publish_all([PublishRequest(A, 1, "")])
+    assert isinstance(receipt, Receipt)
+    await site.commit(Complete(A, 1, receipt.result))
+    node.storage.published.clear()
+    await site.commit(report(node.task(A), node.me.id, CopyState.DAMAGED), Retry(A))
+    async with working(node):
+        await until(lambda: not node.storage.staging)
+    assert node.status_of(A)() == "pending"
 
 
 async def test_paused_task_resumes_with_its_bytes(site: FakeSite) -> None:
