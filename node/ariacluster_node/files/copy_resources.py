@@ -2,6 +2,7 @@
 
 import posixpath
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from ariacluster.domain.member import Member
@@ -89,9 +90,10 @@ class CopyResources:
     def _transfers(self, task: Task, unavailable: str) -> list[TransferResource]:
         """Return the jobs, and those that the leader is about to add, deliveries first."""
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
-        for command in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
-            if isinstance(command, WantCopy):
-                jobs.setdefault(command.folder, Copy(folder=command.folder, job=command.job))
+        with suppress(Exception):  # the leader reports a fault in one task's plan; it must not end a list of all tasks
+            for one in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
+                if isinstance(one, WantCopy):
+                    jobs.setdefault(one.folder, Copy(folder=one.folder, job=one.job))
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)
         return [self._transfer(task, copy, unavailable) for copy in ordered if copy.folder in self._folders]
 
