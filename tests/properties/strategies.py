@@ -264,6 +264,25 @@ steps = st.builds(
 
 histories = st.one_of(st.lists(steps, max_size=10), st.lists(steps, min_size=25, max_size=40))
 
+FILE_VERBS = (
+    *3 * ("want", "arrive", "report", "drop"),
+    *("unwant", "finish", "lose", "verify", "redirect", "retry", "cancel", "assign", "complete"),
+    *("mount", "miss", "drain", "unregister", "register"),
+)
+
+
+@st.composite
+def file_histories(draw: st.DrawFn) -> list[Step]:
+    """Histories of one task that begin with its download. In `histories`, few tasks get that far."""
+    spec = st.sampled_from([spec for spec in SPECS if spec.deliver_to or spec.copies])
+    first = draw(intents())._replace(offset=0, node="a", spec=draw(spec), way=1)
+    chosen = [first._replace(action=action) for action in ("submit", "assign", "complete")]
+    later = st.tuples(intents(), st.sampled_from(FILE_VERBS), spec | specs)
+    chosen += [
+        one._replace(action=verb, spec=new) for one, verb, new in draw(st.lists(later, min_size=15, max_size=25))
+    ]
+    return [Step([intent._replace(task="t0")], 1, None, False) for intent in chosen]
+
 
 class Author:
     """Turns steps into proposals, keeping the clock and the ids."""

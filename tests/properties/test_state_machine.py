@@ -13,7 +13,7 @@ from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, 
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.invariants import Witness, check, derived
 
-from .strategies import START, Author, Step, histories
+from .strategies import START, Author, Step, file_histories, histories
 
 
 def run(history: list[Step]) -> Witness:
@@ -43,6 +43,12 @@ def through_a_snapshot(state: ClusterState) -> ClusterState:
 @settings(max_examples=400)
 def test_every_step_keeps_the_invariants(history: list[Step]) -> None:
     run(history)
+
+
+@given(file_histories())
+def test_every_step_with_files_keeps_the_invariants(history: list[Step]) -> None:
+    state = run(history).state
+    assert plain(through_a_snapshot(state)) == plain(state)
 
 
 @given(histories)

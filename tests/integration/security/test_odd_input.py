@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import io
+import json
 import re
 import zipfile
 from base64 import b64encode
@@ -188,9 +189,16 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
         request for method in ("PUT", "GET") for request in odd_requests(method, routes.PEER_DOCUMENT, [], good)
     ]
     query = "kind={kind}&version={version}&folder={name}&offset={offset}&length={length}&first={offset}"
+    [journal] = site.holder.downloads.glob(".ariacluster/manifests/*.jsonl")
+    manifest = json.loads(journal.read_text().splitlines()[0])["id"]
     for kind in FilesKind:
         for path in (routes.PEER_LISTING, routes.PEER_DATA, routes.PEER_DIGESTS):
-            fields = {"kind": kind, "version": "1", "offset": "0", "length": "1"}
+            fields = {
+                "kind": kind,
+                "version": "1" if kind in (FilesKind.RUNNING, FilesKind.PARTIAL) else manifest,
+                "offset": "0",
+                "length": "1",
+            }
             requests += odd_requests("GET", f"{path}?{query}", [], good | fields)
     failed += await internal_errors(site.holder.port, requests, **{routes.PEER_KEY: token.encode()})
     assert not failed, "\n".join(failed)

@@ -20,7 +20,7 @@ from ariacluster_node.state.commands import (
     Verify,
     WantCopy,
 )
-from ariacluster_node.state.file_locations import copy_hash
+from ariacluster_node.state.file_locations import copy_hash, folders_of
 
 Members = Mapping[str, Member]
 
@@ -139,11 +139,13 @@ def judge(command: Command, before: Task, after: Task, members: Members) -> list
         assert any(copy.state is CopyState.STORED for copy in after.copies), "the last copy is dropped"
     if before.state is not TaskState.COMPLETED is after.state:
         assert not spec.deliver_to or _has_arrived(after, members), "completed before its files have arrived"
-        events = [("task_completed", after.node or "")]
+        folder = folders_of(members).get(after.copies[0].folder)
+        node = after.node if after.copies[0].original else folder.keeper(after).id if folder else ""
+        events = [("task_completed", node or "")]
     else:
         assert before.state is after.state or isinstance(command, Retry)
         events = [("task_edited", "")] * isinstance(command, Edit) + [("task_retried", "")] * isinstance(command, Retry)
-    if isinstance(command, ReportCopy) and command.arrived:
+    if isinstance(command, ReportCopy) and command.arrived and before.state is TaskState.COMPLETED:
         was_there = any((copy.folder, copy.state) == (reported, CopyState.STORED) for copy in before.copies)
         events += [("task_copied", "")] * (not was_there and any(m.folder == reported for m in members.values()))
     return events

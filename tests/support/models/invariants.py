@@ -118,6 +118,10 @@ class Witness:
             self._answered[proposal.id] = applied
             self._follow(proposal, applied, rows)
             self._follow_history(proposal, applied, *before)
+        # A node that still has the files of a task that downloads them again may report them again.
+        self._completed -= {
+            (b.id, b.seq, b.attempt) for b, a in applied.changes if b and a and b.result and not a.result
+        }
         self._compare()
         check(self.state)
         return applied
@@ -200,7 +204,7 @@ class Witness:
             node = entry.node if entry.task and entry.kind.value != "task_copied" else ""
             counted[entry.kind.value, node] += entry.count if entry.task else 0
             assert entry.count == 1 or (entry.count > 3 and entry.task)
-        assert +counted == self._worth_telling
+        assert +counted == self._worth_telling, (counted, self._worth_telling)
         others = [entry.kind.value for entry in known if not entry.task]
         if not any(isinstance(command, MemberCommand | UpdateSettings) for command in proposal.commands):
             assert others == [], "no command concerned nodes"
