@@ -416,6 +416,9 @@ class CopyKeeper:
     async def _obey_removals(self) -> None:
         while True:
             await self._wake_remover.wait(MAX_PAUSE_S)
+            if not self._removed:  # a disk may have been away when the job of its incoming files ended
+                with suppress(AriaClusterError):
+                    self.notice(await self._files.incoming_tasks())
             while task_ids := list(islice(self._removed, TASKS_PER_STEP)):
                 for task_id in task_ids:
                     del self._removed[task_id]

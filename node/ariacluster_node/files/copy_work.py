@@ -56,6 +56,8 @@ class CopyWork:
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self._verified: dict[str, int] = {}
+        self._differing: set[tuple[str, str]] = set()
+        """The manifests of an attempt that has lost and of the winner, if another proof would not delete more files."""
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of the transfers and verifications by task id."""
@@ -107,16 +109,15 @@ class CopyWork:
             error=copy.error if copy else "",
         )
         report = replace(found, **fields)
-        if copy is None or report != replace(
-            report, state=copy.state, paths=copy.paths, damage=copy.damage, arrived=False, verified=False
-        ):
+        if copy is None or replace(report, lost_files=()) != replace(self._unchanged(task, copy), error=copy.error):
             log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")
             await self._replica.propose([report])
 
     async def report_error(self, task_id: str, error: str) -> None:
         """Show why the job or the deletion of the task's copy has failed."""
         task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
-        if task and (copy := task.copy_in(self._files.folder)) and (copy.job or copy.surplus) and copy.error != error:
+        copy = task.copy_in(self._files.folder) if task and self.is_keeper(task) else None
+        if task and copy and (copy.job or copy.surplus) and copy.error != error:
             await self._replica.propose([replace(self._unchanged(task, copy), error=error)])
 
     def _unchanged(self, task: Task, copy: Copy) -> ReportCopy:
@@ -169,6 +170,9 @@ class CopyWork:
         finally:
             del self.transfers[task.id]
         log.info("copy arrived", task=task.id, bytes=transfer.total)
+        if numbers:  # the other files were checked before the repair, which may have taken hours
+            await self.check(self._current(task.id), arrived=True)
+            return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
     async def _still_wanted(self, before: Task, listed: FilesRef | None, listing: Listing, *, is_new: bool) -> Task:
@@ -218,7 +222,7 @@ class CopyWork:
         assert task.result is not None
         others = [folder for folder in self._stored(task) if folder != copy.folder]
         if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
-            if copy.state is CopyState.DROPPING:  # the permission has expired, so the copy counts again
+            if copy.state is CopyState.DROPPING or copy.error:  # the deletion is off, so the copy counts again
                 await self.check(task, error="")
             return
         own = await self._contents(task.result.manifest)
@@ -246,11 +250,17 @@ class CopyWork:
 
     async def drop_other_attempt(self, task: Task, manifest_id: str) -> None:
         """Delete those files of an attempt that has lost which a copy of the task has, too."""
-        if not (stored := self._stored(task)) or await self._files.is_staged(task.id):
+        assert task.result is not None
+        pair = manifest_id, task.result.manifest
+        if pair in self._differing or not (stored := self._stored(task)) or await self._files.is_staged(task.id):
             return
         _, proof = await self._proof(task, stored, await self._contents(manifest_id), {}, needed=1)
         await self._replica.sync()  # otherwise that attempt might be the newer one
-        if self._current(task.id).result == task.result and not await self._files.delete(manifest_id, proof):
+        if self._current(task.id).result != task.result:
+            return
+        if await self._files.delete(manifest_id, proof):
+            self._differing.add(pair)
+        else:
             await self._files.from_manifests(lambda manifests: manifests.forget([manifest_id]))
 
     async def prove(self, ref: FilesRef) -> None:

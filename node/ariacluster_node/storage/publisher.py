@@ -96,7 +96,7 @@ class Publisher:
 
     def abandon(self, manifest: Manifest) -> None:
         """Give up the renames that are left, before their staged files are deleted or replaced. Raises `OSError`."""
-        left = {number for move in manifest.moves if self._is_pending(move) for number in move.staged}
+        left = {number for move in manifest.moves if not self._has_appeared(move) for number in move.staged}
         manifest = without_claims(manifest, left)
         if any(file.claim for file in manifest.files):
             self._manifests.save([replace(manifest, moves=(), downloader="")])
@@ -163,7 +163,7 @@ class Publisher:
 
     def _roll_back(self, manifest: Manifest) -> None:
         """If nothing has appeared yet, put the files back, so that the next try may choose another `dir`."""
-        if not all(map(self._is_pending, manifest.moves)):
+        if any(map(self._has_appeared, manifest.moves)):
             return
         for move in manifest.moves:
             for number, staged in move.staged.items() if move.tree else ():
@@ -174,6 +174,11 @@ class Publisher:
 
     def _is_pending(self, move: Move) -> bool:
         return any(os.path.lexists(self._staged(path)) for path in (move.tree, *move.staged.values()) if path)
+
+    def _has_appeared(self, move: Move) -> bool:
+        """A file is linked to its target first, so after a crash it may be in both places."""
+        source = self._staged(min(move.staged.values()))
+        return not self._is_pending(move) or _is_same_file(source, self._root / move.target)
 
     def _staged(self, path: str) -> Path:
         if path.startswith("/") or ".." in (parts := path.split("/")) or STAGING not in parts:
@@ -279,10 +284,9 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
             return True
         if error.errno not in _NO_LINKS | {errno.EEXIST}:
             raise
-    with suppress(FileNotFoundError):
-        if os.path.samestat(source.lstat(), target.lstat()):  # linked before a crash
-            source.unlink()
-            return True
+    if _is_same_file(source, target):  # linked before a crash
+        source.unlink()
+        return True
     try:
         target.mkdir() if is_folder else target.touch(exist_ok=False)
     except FileExistsError:
@@ -307,3 +311,10 @@ def _is_placeholder(source: Path, target: Path) -> bool:
     if target.is_dir():
         return not any(target.iterdir())
     return target.is_file() and target.stat().st_size == 0
+
+
+def _is_same_file(source: Path, target: Path) -> bool:
+    try:
+        return os.path.samestat(source.lstat(), target.lstat())
+    except (FileNotFoundError, NotADirectoryError):
+        return False
