@@ -1,0 +1,95 @@
+"""Compare the table of tasks with the disks."""
+
+from collections.abc import Iterator
+
+from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.task import CopyState, Task, TaskState
+
+from .cluster import Cluster, Machine
+from .disks import Folder
+
+
+def has_arrived(cluster: Cluster, task: Task) -> bool:
+    """Return whether all files of the task have been in a folder that it asks for."""
+    disks = cluster.disks
+    return any(
+        all(disks.arrivals[machine.folder.name, task.id, content] for content in disks.wishes[task.id].files.values())
+        for machine in cluster.machines.values()
+        if _is_target(task, machine)
+    )
+
+
+def when_settled(cluster: Cluster) -> Iterator[str]:
+    """Yield what is wrong with a cluster that has nothing left to do."""
+    disks, folders = cluster.disks, _reachable(cluster)
+    for folder in disks.folders:
+        disks.compare(folder)
+    for folder in folders.values():
+        for path, file in folder.files.items():
+            if file.task and disks.wishes[file.task].is_deleted and not file.may_stay:
+                yield f"a file of a deleted task is left: {folder.name}/{path} of {file.task}"
+    for task in cluster.truth.tasks.values():
+        yield from (f"{problem}: {task}" for problem in _unfinished(cluster, task, folders))
+    for machine in cluster.machines.values():
+        for staged in machine.folder.root.glob(f"**/{STAGING}/{machine.id}/**/*") if machine.node else ():
+            waiting = (task for task in cluster.truth.tasks.values() if task.id in staged.parts)
+            if staged.is_file() and not any(
+                task.result is None or any(one.job for one in task.copies) for task in waiting
+            ):
+                yield f"a staged file is left: {staged}"
+
+
+def when_verified(cluster: Cluster) -> Iterator[str]:
+    """Yield the differences between the disks and the table, after all copies were verified."""
+    for task in cluster.truth.tasks.values():
+        wish, folders = cluster.disks.wishes[task.id], _reachable(cluster)
+        is_stored = any(copy.state is CopyState.STORED and copy.folder in folders for copy in task.copies)
+        for marker, folder in folders.items() if task.result and not wish.doubtful else ():
+            copy = task.copy_in(marker)
+            listed = [file.path for file in task.files_in(copy)] if copy and copy.state is not CopyState.WANTED else []
+            own = {path: file for path, file in folder.files.items() if file.task == task.id}
+            is_intact = [path in own and own[path].content for path in listed] == list(wish.files.values())
+            if copy and is_intact != (copy.state is CopyState.STORED):
+                yield f"the copy in {folder.name} is not {copy.state}: {task}"
+            # Files of an attempt that has lost stay until there is proof.
+            if is_stored and (unlisted := [path for path in own if path not in listed and not own[path].may_stay]):
+                yield f"files in {folder.name} are not listed: {unlisted} of {task}"
+
+
+def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Iterator[str]:
+    wish = cluster.disks.wishes[task.id]
+    for copy in task.copies:
+        folder = folders.get(copy.folder)
+        if folder and copy.state is not CopyState.WANTED and not cluster.disks.is_touched(folder, task.id):
+            is_intact = copy.state is CopyState.STORED and cluster.disks.had_all(folder, task.id, 0)
+            if not (is_intact or copy.surplus):  # a crash may have interrupted its deletion
+                yield f"the untouched copy in {folder.name} is not intact"
+        if folder and copy.state is CopyState.STORED and copy.error and not copy.job:
+            yield f"an old error is left in {folder.name}"
+    stored = [copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders]
+    intact = [copy for copy in stored if folders[copy.folder].has_all(task.id, wish)]
+    if not intact or wish.doubtful or task.state is TaskState.CANCELED:
+        return
+    if task.delivery_due and any(one.node and _is_target(task, one) for one in cluster.machines.values()):
+        yield "a delivery does not end"
+    if any(
+        (copy.job or copy.verify or copy.state is CopyState.DROPPING) and copy.folder in folders for copy in task.copies
+    ):
+        yield "a job does not end"
+    possible = len(folders.keys() - {copy.folder for copy in task.copies if copy.left_out})
+    if len(intact) < min(possible, len(folders) if task.spec.copies == "all" else int(task.spec.copies or 0)):
+        yield "copies are lacking"
+
+
+def _is_target(task: Task, machine: Machine) -> bool:
+    return task.spec.deliver_to in (
+        None,
+        "all",
+        machine.name,
+        *(f"{key}={value}" for key, value in machine.tags.items()),
+    )
+
+
+def _reachable(cluster: Cluster) -> dict[str, Folder]:
+    """Return the folders of the running nodes by their markers."""
+    return {one.node.storage.files.folder: one.folder for one in cluster.machines.values() if one.node}

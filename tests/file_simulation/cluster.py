@@ -1,0 +1,310 @@
+"""Nodes with their real services and storage. Only the consensus, the network, aria2 and the clocks are simulated."""
+
+import asyncio
+import os
+import random
+import time
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any, TypeVar
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.member import Member
+from ariacluster.protocol.resources import TaskFilesResource
+from ariacluster_node.aria2.interface import Detail, DetailFile, Job
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
+from ariacluster_node.gateway.origin_probe import Probe
+from ariacluster_node.raft.interface import ConsensusStatus
+from ariacluster_node.state import log_codec
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import COMMAND_VERSION, Proposal
+from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.storage.interface import Listing, StagedFile
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.lifecycle import keep_running
+from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.wiring import Adapters, Wiring
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
+from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.machine import FakeMachine
+from tests.support.fakes.notification_sender import FakeNotificationSender
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.fakes.peer_client import FakePeerClient
+from tests.support.fakes.site import WELCOME
+
+from .disks import CHECK_S, Disks, Folder
+from .loop import EPOCH_S, Process
+
+T = TypeVar("T")
+
+NODE_TIMEOUT_S = 12.0
+
+VALIDATOR, MODIFIED_NS = '"v1"', (EPOCH_S - 1000) * 10**9 + 1
+"""The same for all files, so that only their content tells them apart."""
+
+
+class Cluster(FakeCluster):
+    """The log and the network. `truth`: the state after all commits. `damage`: the part of the pieces that arrive damaged."""
+
+    def __init__(self, rng: random.Random, disks: Disks, on_commit: Callable[[Proposal, ApplyResult], None]) -> None:
+        super().__init__()
+        self.rng = rng
+        self.disks = disks
+        self.truth = ClusterState()
+        self.machines: dict[str, Machine] = {}
+        self.probes: dict[str, Probe | None] = {}
+        self.damage = 0.0
+        self.changes = 0
+        self.active_at = 0.0
+        """The time of the last log entry, piece or proof."""
+        self._on_commit = on_commit
+
+    def _settle(self) -> None:
+        self.changes += 1
+        super()._settle()
+
+    def _commit(self, payload: bytes) -> int:
+        self.active_at = time.time()
+        self._on_commit(proposal := log_codec.decode_proposal(payload), apply(self.truth, proposal))
+        return super()._commit(payload)
+
+
+class Machine:
+    """A computer with a download folder. `node` is None while it is off."""
+
+    def __init__(self, cluster: Cluster, name: str, folder: Folder, tags: dict[str, str]) -> None:
+        self.cluster, self.name, self.folder, self.tags = cluster, name, folder, tags
+        self.node: Node | None = None
+        self.is_cut = self.is_lost = False
+        self._installations = 0
+        self.install()
+
+    def install(self) -> None:
+        """Begin with an empty data folder, and so with a new id."""
+        self._installations += 1
+        self.id, self.address = f"{self.name * 7}{self._installations}", f"{self.name}{self._installations}"
+        self.data = self.folder.root.with_name(f"data-{self.address}")
+        self.data.mkdir()
+        self.cluster.voters.append(self.id)
+
+    def start(self) -> None:
+        if self.node is None and not self.is_lost:
+            self.node = Node(self)
+            self.node.process.spawn(self.node.run())
+
+    def kill(self) -> None:
+        if self.node:
+            self.node.process.kill()
+
+    def restart(self) -> None:
+        self.kill()
+        self.start()
+
+    def set_cut(self, is_cut: bool) -> None:
+        self.is_cut = is_cut
+        (self.cluster.cut if is_cut else self.cluster.heal)(self.id)
+        if is_cut:
+            self.end_streams()
+
+    def end_streams(self) -> None:
+        for one in self.cluster.machines.values():
+            for other in self.cluster.machines.values():
+                if one.node and self in (one, other):
+                    one.node.peers.disconnect(f"{other.address}:8000")
+
+
+class Node(Wiring):
+    """One run of a machine's node."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine, root = machine, machine.folder.root
+        self.process = Process(machine.name, self._on_kill)
+        self.storage = LocalDownloadStorage(root, machine.id, machine.data, machine.name)
+        self.storage._folder.problem()  # which finds the marker
+        self.peers = _Peers(machine)
+        adapters = Adapters(
+            clock=ClusterClock(_Clock()),
+            downloader=_Downloader(machine.cluster, self.process),
+            storage=self.storage,
+            stored_files=self.storage.files,
+            data_folder=DataFolder(machine.data),
+            peer_client=self.peers,
+            peer_addresses=PeerAddresses(),
+            discovery=None,
+            origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),
+            notification_sender=FakeNotificationSender(),
+            cluster_key=lambda: bytes.fromhex(WELCOME.key),
+            create_machine=lambda _: FakeMachine(),
+            current_address=None,
+        )
+        me = Member(
+            id=machine.id,
+            name=machine.name,
+            address=machine.address,
+            port=8000,
+            raft_address=f"{machine.address}:8001",
+            slots=2,
+            tags=machine.tags,
+            version="0.1.0",
+            command_version=COMMAND_VERSION,
+            folder_marker=self.storage.files.folder,
+        )
+        settings = Settings(data=str(machine.data), dir=str(root), allow_local=True, node_timeout=NODE_TIMEOUT_S)
+        super().__init__(settings, adapters, me, WELCOME, {})
+        self.consensus = _Consensus(self.replica, cluster=machine.cluster, me=me.id, compact_entries=40)
+        self.consensus.process, self.consensus.rng = self.process, machine.cluster.rng
+        self.replica.attach(self.consensus)
+
+    async def run(self) -> None:
+        await self.adapters.downloader.start()
+        await self.consensus.start()
+        services = (self.task_scheduler, self.copy_scheduler, self.lost_node_monitor, self.heartbeats, self.worker)
+        for service in (*(one.run for one in services), self.copy_keeper.run, self.local_node.register):
+            self.process.spawn(keep_running(service))
+
+    def _on_kill(self) -> None:
+        cluster = self.machine.cluster
+        self.machine.end_streams()
+        self.machine.node = None
+        cluster._nodes.pop(self.me.id, None)
+        cluster._settle()
+        asyncio.get_running_loop().call_soon(self.storage.close)
+
+
+class _Clock:
+    def now(self) -> int:
+        return int(time.time() * 1000)
+
+    def monotonic(self) -> float:
+        return time.monotonic()
+
+    def boot_time(self) -> int:
+        return self.now()
+
+
+class _Consensus(FakeConsensus):
+    """Proposals and log entries take time."""
+
+    process: Process
+    rng: random.Random
+    _cluster: Cluster
+    _status: tuple[object, ConsensusStatus] | None = None
+
+    def status(self) -> ConsensusStatus:
+        """Cached, because a round would spend a tenth of its time here."""
+        key = self._cluster.changes, self._applied, self._ready, len(self._cluster._fed)
+        if self._status is None or self._status[0] != key:
+            self._status = key, super().status()
+        return self._status[1]
+
+    async def propose(self, payload: bytes, *, timeout: float) -> None:
+        await asyncio.sleep(self.rng.uniform(0, 3 if self.process.is_slow else 0.02))
+        await super().propose(payload, timeout=timeout)
+        if self.process.next_hang_s:
+            self.process.hangs_until, self.process.next_hang_s = time.monotonic() + self.process.next_hang_s, 0
+
+    def _wake(self) -> None:
+        if not self._woken:
+            self._woken = True
+            asyncio.get_running_loop().call_later(self.rng.uniform(0, 0.02), self._follow, context=self.process.context)
+
+
+class _Peers(FakePeerClient):
+    """One node's view of the network. A request runs in the process of the node that answers it."""
+
+    def __init__(self, machine: Machine) -> None:
+        super().__init__()
+        self._machine, self._cluster = machine, machine.cluster
+
+    async def fetch_files(self, api_address: str, task_id: str) -> TaskFilesResource:
+        async def answer(node: Node) -> TaskFilesResource:
+            return await node.task_files.list_files(node.task_actions.find(task_id), relayed=True)
+
+        return await self._request(api_address, answer)
+
+    async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
+        async def answer(node: Node) -> Listing:
+            listing = await node.transfer_server.listing(ref)
+            if ref.kind is FilesKind.PROVEN:
+                self._cluster.disks.prove(node.machine.folder, ref.task_id, CHECK_S)
+                self._cluster.active_at = time.time()
+            return listing
+
+        return await self._request(api_address, answer)
+
+    async def read_data(self, api_address: str, ref: FilesRef, number: int, offset: int, length: int) -> bytes:
+        data = await self._request(api_address, lambda node: node.transfer_server.read(ref, number, offset, length))
+        self._cluster.active_at = time.time()
+        return data[::-1] if self._cluster.rng.random() < self._cluster.damage else data
+
+    async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
+        return await self._request(api_address, lambda node: node.transfer_server.digests(ref, number, first))
+
+    async def _request(self, api_address: str, answer: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
+        node = await self._call("", api_address)
+        try:
+            return await answered(node, answer(node))
+        finally:
+            await self._call("", api_address)
+
+    async def _call(self, name: str, api_address: str) -> Any:
+        await asyncio.sleep(self._cluster.rng.uniform(0, 0.03))
+        other = self._cluster.machines[api_address[0]]
+        is_cut = other is not self._machine and (other.is_cut or self._machine.is_cut)
+        if is_cut or other.node is None or other.node.me.api_address != api_address:
+            raise Unavailable(f"{api_address} does not answer.")
+        return other.node
+
+
+async def answered(node: Node, request: Coroutine[Any, Any, T]) -> T:
+    """Run the request in the node's process. `Unavailable` if that dies."""
+    work = node.process.spawn(request)
+    try:
+        await asyncio.wait([work])
+    finally:
+        if not work.cancel() and not work.cancelled():
+            work.exception()  # marks it as seen
+    if work.cancelled():
+        raise Unavailable(f"{node.me.name} does not answer.")
+    return work.result()
+
+
+class _Downloader(FakeDownloader):
+    """Writes the files that the user has wished for, in two halves."""
+
+    def __init__(self, cluster: Cluster, process: Process) -> None:
+        super().__init__()
+        self._rng, self._wishes = cluster.rng, cluster.disks.wishes
+        self.on_add: Callable[[Job], Any] = lambda job: process.spawn(self._download(job))
+
+    async def detail(self, gid: str) -> Detail | None:
+        if (download := self._downloads.get(gid)) is None or not download.completed:
+            return None
+        files = self._wishes[gid].files
+        listed = (DetailFile(name, name, len(data), 0, True, available=len(data) // 2) for name, data in files.items())
+        return Detail(files=tuple(listed))
+
+    async def _download(self, job: Job) -> None:
+        files = self._wishes[job.gid].files
+        total = sum(map(len, files.values()))
+        for divisor in (2, 1):
+            await asyncio.sleep(self._rng.choice((0.05, 0.3, 2.0)))
+            if self.jobs.get(job.gid) is not job:
+                return
+            if not job.folder.is_dir():
+                self.fail(job.gid, 16, "The disk is gone.")
+                return
+            for name, content in files.items():
+                _write(job.folder / name, content[: len(content) // divisor].ljust(len(content), b"\0"))
+            self.progress(job.gid, total // divisor, total)
+        self._set(job.gid, files=tuple(StagedFile(name, name) for name in files), validator=VALIDATOR)
+        self.complete(job.gid)
+
+
+def _write(path: Path, content: bytes) -> None:
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(content)
+    os.utime(path, ns=(MODIFIED_NS, MODIFIED_NS))

@@ -1,0 +1,249 @@
+"""The download folders, the user who changes them, and the judge of every file that a node publishes or deletes there.
+
+The judge sees system calls and requests. It knows nothing of what the nodes believe.
+"""
+
+import base64
+import hashlib
+import os
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ariacluster.domain.file_names import STAGING
+from ariacluster.domain.task import Copies
+from ariacluster_node.system.concurrency import WakeEvent
+
+from .loop import PROCESS
+
+BLOCK_BYTES = 64
+
+ARRIVAL_S, CHECK_S = 10, 60
+"""Seconds for which an arrival and a check prove a copy, whatever the user does to it."""
+
+USB = "usb"
+"""The place of a second disk in each folder."""
+
+_TASK_ID = re.compile(r"/([0-9a-f]{16})(?=/)")
+
+
+@dataclass
+class Wish:
+    """What the user has asked of one task. `files`: their contents by name. `copies`: every value so far. `requests`: how
+    often the files may arrive in a folder again, by its name or `*`. `doubtful`: the original contents by those after an
+    edit that nobody can notice, because it kept the time of a file without digests."""
+
+    files: dict[str, bytes]
+    copies: list[Copies | None]
+    is_deleted: bool = False
+    requests: Counter[str] = field(default_factory=Counter)
+    doubtful: dict[bytes, bytes] = field(default_factory=dict)
+    downloads: Counter[bytes] = field(default_factory=Counter)
+
+    @property
+    def fewest_copies(self) -> int:
+        return min((one or 1 for one in self.copies if not isinstance(one, str)), default=1)
+
+    def most_arrivals(self, folder: "Folder") -> int:
+        """A job is done once. `copies` repairs a file once, and may start again after each request."""
+        downloads = max(self.downloads.values())
+        if any(self.copies):
+            return 2 * (downloads + self.requests.total())
+        return downloads + self.requests[folder.name] + self.requests["*"]
+
+    def original(self, content: bytes) -> bytes:
+        return self.doubtful.get(content, content)
+
+
+@dataclass
+class File:
+    """A file that the user sees. `task`: empty if it is the user's. `may_stay`: the user has touched it before it was
+    hashed. `is_edited`: that was an edit which kept its time, so it may still count as a copy."""
+
+    content: bytes
+    task: str = ""
+    arrived_at: float = 0.0
+    is_download: bool = False
+    may_stay: bool = False
+    is_edited: bool = False
+
+
+class Folder:
+    """A download folder with the files that it must have. `away`: the disk that is not mounted, by its place."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.name = root, root.name
+        self.files: dict[str, File] = {}
+        self.away: str | None = None
+        (root / USB).mkdir(parents=True)
+
+    def unmount(self, place: str) -> None:
+        self.away = place
+        (self.root / place).rename(self.root.with_suffix(".away"))
+        (self.root / place).mkdir()
+
+    def mount(self) -> list[str]:
+        """Return what was written to the mount point."""
+        if self.away is None:
+            return []
+        if not (written := os.listdir(self.root / self.away)):
+            self.root.with_suffix(".away").rename(self.root / self.away)
+            self.away = None
+        return written
+
+    def has_all(self, task_id: str, wish: Wish) -> bool:
+        return {file.content for file in self.files.values() if file.task == task_id} >= set(wish.files.values())
+
+    def on_disk(self) -> dict[str, bytes]:
+        return {str(path.relative_to(self.root)): path.read_bytes() for path in _visible_files(self.root)}
+
+    def has_digests(self, task_id: str, content: bytes) -> bool:
+        """Return whether all manifests of the task have the digests of this file, wherever it was downloaded."""
+        blocks = (content[at : at + BLOCK_BYTES] for at in range(0, len(content), BLOCK_BYTES))
+        digests = base64.b64encode(b"".join(hashlib.sha256(block).digest() for block in blocks))
+        journals = (self.root / STAGING / "manifests").glob("*")
+        lines = [line for path in journals for line in path.read_bytes().splitlines() if task_id.encode() in line]
+        return {line[:24] for line in lines} == {line[:24] for line in lines if digests in line}
+
+
+class Disks:
+    """`wishes`: by task id. `note` adds a line to the timeline, and `fail` ends the round."""
+
+    def __init__(self, folders: list[Folder], note: Callable[[str], None], fail: Callable[[str], None]) -> None:
+        self.folders = folders
+        self.wishes: dict[str, Wish] = {}
+        self.arrivals: Counter[tuple[str, str, bytes]] = Counter()
+        """By folder, task and content."""
+        self.on_event = WakeEvent()
+        """Called at the moments after which a step may do the most harm."""
+        self._copied: Counter[tuple[str, str, bytes]] = Counter()
+        self._proofs: list[tuple[Folder, str, float, float]] = []
+        self._taken: list[tuple[Folder, File, float]] = []
+        self._note, self._fail = note, fail
+
+    def watch(self, patch: pytest.MonkeyPatch) -> None:
+        """Have every change that a node makes to a disk judged, and let it die before any of them."""
+
+        def watched(name: str) -> Callable[..., Any]:
+            call = getattr(os, name)
+
+            def run(*args: Any, **options: Any) -> Any:
+                if (process := PROCESS.get()) is None:
+                    return call(*args, **options)
+                try:
+                    process.before_change()
+                except BaseException:
+                    self._on_interrupted()
+                    raise
+                result = None if name == "fsync" else call(*args, **options)
+                if name == "unlink":
+                    above = options.get("dir_fd")
+                    self._on_deleted(Path(os.readlink(f"/proc/self/fd/{above}") if above else "", args[0]))
+                elif name in ("link", "rename", "replace"):
+                    self._on_moved(os.fspath(args[0]), Path(args[1]))
+                return result
+
+            return run
+
+        for name in ("link", "rename", "replace", "unlink", "rmdir", "fsync"):
+            patch.setattr(os, name, watched(name))
+
+    def take(self, folder: Folder, path: str) -> File:
+        """Note that the user is about to change or remove this file."""
+        wait_for_new_ctime(folder.root / path)
+        self._taken.append((folder, file := folder.files.pop(path), time.time()))
+        return file
+
+    def prove(self, folder: Folder, task_id: str, seconds: float) -> None:
+        """Note that a node has vouched for its copy. That counts for these seconds, and only if the files were there."""
+        self._proofs.append((folder, task_id, time.time(), seconds))
+        self.on_event()
+
+    def had_all(self, folder: Folder, task_id: str, since: float) -> bool:
+        """Return whether each file of the task is in the folder, or the user has taken it from there since then."""
+        taken = (file for where, file, at in self._taken if where is folder and at >= since)
+        wish, files = self.wishes[task_id], (*folder.files.values(), *taken)
+        return {wish.original(file.content) for file in files if file.task == task_id} >= set(wish.files.values())
+
+    def is_touched(self, folder: Folder, task_id: str) -> bool:
+        return any(where is folder and file.task == task_id for where, file, _ in self._taken)
+
+    def compare(self, folder: Folder) -> None:
+        """Fail if the folder was changed in a way that the judge has not seen."""
+        expected = {path: file.content for path, file in folder.files.items()}
+        if differing := set(folder.on_disk().items()) ^ set(expected.items()):
+            self._fail(f"files in {folder.name} have changed: {sorted(differing)}")
+
+    def _place_of(self, path: Path) -> tuple[Folder, str] | None:
+        folder = None if STAGING in path.parts else next((f for f in self.folders if f.root in path.parents), None)
+        return (folder, str(path.relative_to(folder.root))) if folder else None
+
+    def _on_interrupted(self) -> None:
+        """A node can't tell whether a file without digests was edited, if it had no time to record its fingerprint."""
+        for file in (file for folder in self.folders for file in folder.files.values()):
+            if file.arrived_at == time.time() and sum(map(len, self.wishes[file.task].files.values())) > BLOCK_BYTES:
+                file.may_stay |= file.is_download
+
+    def _on_moved(self, source: str, target: Path) -> None:
+        for path in _visible_files(target) if self._place_of(target) else ():
+            folder, name = self._place_of(path) or (self.folders[0], "")
+            task_id, content = _TASK_ID.findall(source)[-1], path.read_bytes()
+            wish = self.wishes[task_id]
+            self._note(f"publishes {folder.name}/{name} of {task_id}")
+            self.on_event()
+            if name in folder.files:
+                self._fail(f"a file was overwritten: {folder.name}/{name}")
+            if wish.original(content) not in wish.files.values():
+                self._fail(f"wrong bytes were published: {folder.name}/{name} of {task_id}")
+            folder.files[name] = File(content, task_id, time.time(), is_download := "/copies/" not in source)
+            self.arrivals[key := (folder.name, task_id, wish.original(content))] += 1
+            self._copied[key] += not is_download
+            wish.downloads[content] += is_download
+            if self._copied[key] > wish.most_arrivals(folder):
+                self._fail(f"a file has returned: {folder.name}/{name} of {task_id}")
+
+    def _on_deleted(self, path: Path) -> None:
+        if (place := self._place_of(path)) is None:
+            return
+        folder, name = place
+        file = folder.files.pop(name)
+        self._note(f"deletes {folder.name}/{name} of {file.task}")
+        if file.is_edited or not file.task:
+            self._fail(f"a file of the user was deleted: {folder.name}/{name}")
+        elif not self.wishes[file.task].is_deleted:
+            wish, left = self.wishes[file.task], self._other_copies(file)
+            if not left:
+                self._fail(f"the last copy was deleted: {folder.name}/{name} of {file.task}")
+            elif left < wish.fewest_copies and wish.downloads[file.content] == 1:
+                self._fail(f"too few copies are left: {folder.name}/{name} of {file.task}")
+
+    def _other_copies(self, file: File) -> int:
+        def is_proven(folder: Folder, other: File, taken_at: float) -> bool:
+            proofs = [
+                (at, seconds) for where, task, at, seconds in self._proofs if (where, task) == (folder, file.task)
+            ]
+            return any(time.time() <= min(at, taken_at) + s for at, s in [(other.arrived_at, ARRIVAL_S), *proofs])
+
+        others = [other for folder in self.folders for other in folder.files.values()]
+        others += [other for folder, other, taken_at in self._taken if is_proven(folder, other, taken_at)]
+        return sum((other.task, other.content) == (file.task, file.content) for other in others)
+
+
+def wait_for_new_ctime(path: Path) -> None:
+    """The kernel's clock is the real one, and may tick only every few milliseconds."""
+    while time.clock_gettime_ns(time.CLOCK_REALTIME) < path.stat().st_ctime_ns + 11_000_000:
+        time.sleep(0.001)
+
+
+def _visible_files(path: Path) -> Iterator[Path]:
+    if path.is_file():
+        yield path
+    elif path.name != STAGING:
+        for below in sorted(path.iterdir()):
+            yield from _visible_files(below)

@@ -1,0 +1,135 @@
+"""Mutations that each take one safeguard out of a function of the node. The simulation must notice all of them."""
+
+import inspect
+import textwrap
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import pytest
+
+from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.copy_placement import plan
+from ariacluster_node.files.copy_work import CopyWork
+from ariacluster_node.state import file_commands
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.storage import safe_paths
+from ariacluster_node.storage.download_folder import Marker
+from ariacluster_node.storage.manifests import Manifests
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.transfer import Transfer
+
+
+class Mutation(NamedTuple):
+    """Replaces the text `old` in `function` by `new`. A round with this `script` and this `seed` breaks the `promise` then."""
+
+    function: Callable[..., Any]
+    old: str
+    new: str
+    promise: str
+    script: str
+    seed: int = 1
+
+    def apply(self, patch: pytest.MonkeyPatch) -> None:
+        source = textwrap.dedent(inspect.getsource(self.function))
+        assert self.old in source, f"{self.function.__qualname__} has changed: update its mutation"
+        defined: dict[str, Any] = {}
+        exec(source.replace(self.old, self.new), self.function.__globals__, defined)
+        patch.setattr(self.function, "__code__", defined[self.function.__name__].__code__)
+
+
+MUTATIONS = {
+    "proof": Mutation(
+        CopyWork._proof,
+        "proven = {folder: at for folder, at in arrivals.items() if folder in folders}",
+        "proven = dict.fromkeys(folders, time.time())",
+        "the last copy was deleted",
+        "add rest move arrival kill rest delete_file wait",
+    ),
+    "permission-to-drop": Mutation(
+        file_commands._drop_copy,
+        "not may_drop(task, command.folder, command.kept)",
+        "False",
+        "too few copies|the last copy was deleted",
+        "add rest move arrival slow move move move rest",
+    ),
+    "digests": Mutation(
+        StoredFiles._compare,
+        "is_same = await",
+        "is_same = True or await",
+        "wrong bytes were served|a file of the user was deleted",
+        "add rest change_file read rest remove",
+    ),
+    "ctime": Mutation(
+        safe_paths.fingerprint_of,
+        "{status.st_ctime_ns}",
+        "",
+        "wrong bytes were served|a file of the user was deleted",
+        "add rest change_file read rest remove",
+    ),
+    "block-comparison": Mutation(
+        Transfer._hash, "!= ours", "is None", "wrong bytes were published", "add damage rest copy rest"
+    ),
+    "path-ownership": Mutation(
+        Manifests.files_of,
+        "if is_taken",
+        "if False",
+        "the last copy was deleted|too few copies|is not",
+        "add add rest delete_file delete_file add rest",
+    ),
+    "fresh-proof": Mutation(
+        StoredFiles._delete,
+        "time.time() > proof.valid_until",
+        "False",
+        "the last copy was deleted",
+        "add rest move arrival hang rest delete_file rest",
+    ),
+    "tombstones": Mutation(
+        ClusterState.note_removed,
+        "] = with_data",
+        "] = False",
+        "a file of a deleted task is left",
+        "add rest kill remove rest",
+    ),
+    "scan-after-restart": Mutation(
+        CopyKeeper._scan,
+        "enumerate(manifests, 1)",
+        "()",
+        "a file of a deleted task is left|not listed",
+        "add rest kill remove rest",
+    ),
+    "marker": Mutation(
+        Marker.problem,
+        "_has_marker(self._root, self.id)",
+        "True",
+        "to the mount point|overwritten",
+        "add rest unmount add copy rest",
+    ),
+    "jobs-done-once": Mutation(
+        plan,
+        "is_delivering = task.delivery_due or task.result is None",
+        "from msgspec.structs import replace; is_delivering = True; task = replace(task, copies=["
+        "replace(one, delivered=one.delivered and one.state is CopyState.STORED) for one in task.copies])",
+        "a file has returned",
+        "add rest delete_file read rest",
+    ),
+    "current-reports": Mutation(
+        file_commands._report_copy,
+        "command.expected != copy_hash(known)",
+        "False",
+        "a job has ended without",
+        "add rest slow copy arrival delete_file move move",
+    ),
+    "completed-on-arrival": Mutation(
+        file_commands.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
+    ),
+    "audit": Mutation(
+        CopyKeeper._audit, "self.notice([task_id])", "pass", "copies are lacking", "add rest delete_file"
+    ),
+    "doubt": Mutation(
+        StoredFiles._unlink,
+        "entry.is_doubted or",
+        "",
+        "a file of the user was deleted",
+        "add arrival change_file rest remove",
+    ),
+}
