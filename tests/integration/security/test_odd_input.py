@@ -190,7 +190,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
     ]
     query = "kind={kind}&version={version}&folder={name}&offset={offset}&length={length}&first={offset}"
     [journal] = site.holder.downloads.glob(".ariacluster/manifests/*.jsonl")
-    manifest = json.loads(journal.read_text().splitlines()[0])["id"]
+    manifest = json.loads(journal.read_text().splitlines()[-1])["id"]
     for kind in FilesKind:
         for path in (routes.PEER_LISTING, routes.PEER_DATA, routes.PEER_DIGESTS):
             fields = {
