@@ -548,8 +548,6 @@ def expected_refusal(
             return "task_removed"
         case Submit() if row is not None:
             return "task_exists" if row.spec != command.spec else None
-        case Submit() if command.spec.deliver_to and not copy_rules.named(command.spec, members.values()):
-            return "invalid_input"
         case Submit():
             wanted = fetched(command.spec)
             others = (fetched(r.spec) for r in rows.values() if _makes_redundant(r, command.spec, members))
