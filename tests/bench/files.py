@@ -6,6 +6,7 @@ import os
 import re
 import time
 from contextlib import AsyncExitStack
+from typing import Any
 
 import aiohttp
 from rich.console import Console
@@ -32,7 +33,7 @@ async def spread(size: int, link: str) -> list[Line]:
         for host in (origin.host, *lab.hosts):
             await host.shape(link)
 
-        async def seconds(name: str, hosts: list[Host], **fields: str) -> float:
+        async def seconds(name: str, hosts: list[Host], **fields: Any) -> float:
             began = time.perf_counter()
             await submit(hosts[0], origin, name, size=size, node=hosts[0].name, options={}, **fields)
             await arrived(lab, name, *hosts, within=900)

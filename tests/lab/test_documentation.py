@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), available.neede
 SERVERS = ("www.apache.org", "example.org", "example.com", "a.example", "b.example")
 CONTENT = bytes(range(256)) * 4096
 REFERENCE_PAGES = [
-    f"docs/{name}.md" for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits", "servers")
+    f"docs/{name}.md"
+    for name in ("api", "clients", "cli", "clustering", "scheduling", "web-ui", "limits", "servers", "copies")
 ]
 
 PLACEHOLDERS = {

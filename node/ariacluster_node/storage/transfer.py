@@ -259,7 +259,7 @@ class IncomingFiles:
             needed = sum(max(0, file.length - lengths[number]) for number, file in files.items())
             disk = os.statvfs(self._folder)
             if needed and needed + self._min_free > disk.f_bavail * disk.f_frsize:
-                raise Unavailable("storage.no_room", size=format_size(needed + self._min_free))
+                raise Unavailable("storage.no_room", size=format_size(needed), reserve=format_size(self._min_free))
             return lengths
 
         return await in_thread("storage.cannot_write", work)

@@ -61,7 +61,7 @@ async def test_full_disk_only_delays_publishing(tmp_path: Path) -> None:
         _, made = await node.post("/tasks", {"url": web.url(FILE), "dir": "media"})
 
         async def explained() -> bool:
-            return "too full" in str((await task(cluster, made["id"]))["reason"])
+            return "disk is full" in str((await task(cluster, made["id"]))["reason"])
 
         await processes.until(explained, "the task says why", timeout=60)
         (path / "mine").unlink()

@@ -105,7 +105,7 @@ async def test_download_waits_for_permission_and_room(
         patch.setattr(os, "mkdir", refuse(errno.EACCES))
         await is_refused("Permission denied")
     write(disk.content, {"other": bytes(600_000)})
-    await is_refused("too full")
+    await is_refused("disk is full")
     (disk.content / "other").unlink()
     assert (await publish(nodes.start(root), A, 3, WORK.dir)).attempt == 3
     assert below(disk.content) == {"new/film": bytes(600_000)}

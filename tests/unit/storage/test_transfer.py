@@ -132,7 +132,7 @@ async def test_running_download_is_followed_without_a_slot_and_compared_at_its_e
 async def test_transfer_without_room_is_refused_at_once(tmp_path: Path, listed: Listing | None, min_free: int) -> None:
     sender = Sender(b"1", listed=listed)
     sender.limit = 0
-    with pytest.raises(Unavailable, match="too full"):
+    with pytest.raises(Unavailable, match="disk is full"):
         await Transfer(sender, IncomingFiles(tmp_path, min_free)).run()
 
 
