@@ -193,7 +193,8 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
     if command.verified or command.state is CopyState.WANTED:
         copy = replace(copy, verify=False)
-    if command.state is CopyState.DAMAGED and before.state is not CopyState.DAMAGED:
+    # A user may take a repaired file away before its arrival is reported.
+    if command.state is CopyState.DAMAGED and (before.state is not CopyState.DAMAGED or command.arrived):
         is_repeated = not set(command.lost_files).isdisjoint(before.lost_files)
         copy = replace(
             copy, lost_files=(*before.lost_files, *command.lost_files)[-MAX_LOST_FILES:], left_out=is_repeated

@@ -290,7 +290,7 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
     try:
         target.mkdir() if is_folder else target.touch(exist_ok=False)
     except FileExistsError:
-        if not (reserved and _is_placeholder(source, target)):
+        if not (reserved and _is_placeholder(source, target)) or (not is_folder and _can_link(source)):
             return False
     try:
         os.replace(source, target)
@@ -301,6 +301,18 @@ def _move(source: Path, target: Path, *, reserved: bool) -> bool:
             if _is_placeholder(source, target):
                 target.rmdir() if is_folder else target.unlink()
         raise
+    return True
+
+
+def _can_link(source: Path) -> bool:
+    """Return whether the file's disk has hard links. Then an empty file at its target is no placeholder, but somebody's."""
+    link = source.with_name(f"{STAGING}-link")
+    try:
+        link.unlink(missing_ok=True)
+        os.link(source, link, follow_symlinks=False)
+    except OSError as error:
+        return error.errno not in _NO_LINKS
+    link.unlink()
     return True
 
 
