@@ -68,6 +68,8 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
             yield f"an old error is left in {folder.name}"
     stored = [copy for copy in task.copies if copy.state is CopyState.STORED and copy.folder in folders]
     intact = [copy for copy in stored if folders[copy.folder].has_all(task.id, wish)]
+    if task.state is TaskState.DELIVERING and not any(one.is_lost for one in cluster.machines.values()):
+        yield "a delivery does not end"
     if not intact or wish.doubtful or task.state is TaskState.CANCELED:
         return
     if task.delivery_due and any(one.node and _is_target(task, one) for one in cluster.machines.values()):
@@ -76,8 +78,11 @@ def _unfinished(cluster: Cluster, task: Task, folders: dict[str, Folder]) -> Ite
         (copy.job or copy.verify or copy.state is CopyState.DROPPING) and copy.folder in folders for copy in task.copies
     ):
         yield "a job does not end"
+    wanted = len(folders) if task.spec.copies == "all" else int(task.spec.copies or 1)
+    if len(intact) > wanted and not any(copy.job for copy in task.copies):
+        yield from (f"the surplus copy in {folders[one.folder].name} is left" for one in intact if one.surplus)
     possible = len(folders.keys() - {copy.folder for copy in task.copies if copy.left_out})
-    if len(intact) < min(possible, len(folders) if task.spec.copies == "all" else int(task.spec.copies or 0)):
+    if len(intact) < min(possible, wanted):
         yield "copies are lacking"
 
 

@@ -273,7 +273,7 @@ async def answered(node: Node, request: Coroutine[Any, Any, T]) -> T:
 
 
 class _Downloader(FakeDownloader):
-    """Writes the files that the user has wished for, in two halves."""
+    """Writes the files that the user has wished for, in two halves. Downloads of several files may seed."""
 
     def __init__(self, cluster: Cluster, process: Process) -> None:
         super().__init__()
@@ -301,7 +301,13 @@ class _Downloader(FakeDownloader):
                 _write(job.folder / name, content[: len(content) // divisor].ljust(len(content), b"\0"))
             self.progress(job.gid, total // divisor, total)
         self._set(job.gid, files=tuple(StagedFile(name, name) for name in files), validator=VALIDATOR)
-        self.complete(job.gid)
+        if len(files) > 1 and self._rng.random() < 0.5:
+            self._set(job.gid, seeding=True)
+            self._notify()
+            await asyncio.sleep(self._rng.choice((1, 8)))
+        if self.jobs.get(job.gid) is job:
+            self._set(job.gid, seeding=False)
+            self.complete(job.gid)
 
 
 def _write(path: Path, content: bytes) -> None:

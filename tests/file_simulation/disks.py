@@ -51,10 +51,10 @@ class Wish:
         return min((one or 1 for one in self.copies if not isinstance(one, str)), default=1)
 
     def most_arrivals(self, folder: "Folder") -> int:
-        """A job is done once. `copies` repairs a file once, and may start again after each request."""
+        """A job is done once. `copies` repairs until a file is lost twice, and may start again after each request."""
         downloads = max(self.downloads.values())
         if any(self.copies):
-            return 2 * (downloads + self.requests.total())
+            return (1 + len(self.files)) * (downloads + self.requests.total())
         return downloads + self.requests[folder.name] + self.requests["*"]
 
     def original(self, content: bytes) -> bytes:

@@ -6,6 +6,7 @@ import secrets
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -111,6 +112,7 @@ class Round:
         self.note(", ".join(f"{one.name} has {one.folder}" for one in cluster.truth.members.values()))
         await steps.run(self._steps, self._script)
         steps.heal()
+        await steps.undrain_all()
         hangs = [one.node.process.hangs_until for one in cluster.machines.values() if one.node]
         await asyncio.sleep(max(hangs) - self._loop.time())
         await self._settle()
@@ -167,7 +169,7 @@ class Round:
                 for limit in _SMALL.keys() & vars(module).keys():
                     patch.setattr(module, limit, _SMALL[limit])
         self._disks.watch(patch)
-        self._loop.set_exception_handler(lambda _, context: self._on_log(None, "error", context))
+        self._loop.set_exception_handler(self._on_exception)
 
     @contextmanager
     def _logs(self) -> Iterator[None]:
@@ -181,6 +183,9 @@ class Round:
             yield
         finally:
             processors[:] = before
+
+    def _on_exception(self, _loop: object, context: dict[str, Any]) -> None:
+        self.fail(f"{context['message']}\n{''.join(traceback.format_exception(context.get('exception')))}")
 
     def _on_log(self, _logger: object, level: str, event: Mapping[str, Any]) -> None:
         if (process := PROCESS.get()) is None or process.is_alive:

@@ -16,6 +16,7 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import Task
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
 from ariacluster_node.gateway.origin_probe import Probe
+from ariacluster_node.state.commands import Undrain
 
 from .cluster import MODIFIED_NS, VALIDATOR, Cluster, Machine, Node, answered
 from .disks import ARRIVAL_S, CHECK_S, USB, File, Folder, Wish, wait_for_new_ctime
@@ -38,7 +39,7 @@ DOWNLOADS = {
 REQUESTS = {"add": 2, "edit": 2, "copy": 3, "move": 4, "verify": 1, "retry": 2, "cancel": 1, "remove": 1, "read": 3}
 CHANGES = {"change_file": 2, "delete_file": 3, "move_file": 1, "link_file": 1, "create_file": 1, "unmount": 1}
 FAULTS = {"kill": 1, "crash": 3, "reinstall": 0.5, "lose": 0.3, "expel": 0.3, "cut": 1, "lag": 1, "mute": 1}
-FAULTS |= {"slow": 2, "hang": 0.2, "disk_error": 1, "damage": 1}
+FAULTS |= {"slow": 2, "hang": 0.2, "disk_error": 1, "damage": 1, "drain": 0.5}
 WAITS = {"wait": 0.5, "rest": 2, "arrival": 3}
 """Steps, and how often they are chosen."""
 
@@ -66,6 +67,9 @@ class Steps:
         # Each round leaves some kinds of steps out, so that the others meet more often (swarm testing).
         weights = {name: n for name, n in (REQUESTS | CHANGES | FAULTS | WAITS).items() if self._rng.random() < 0.7}
         names = ["add", *self._rng.choices(["add", *weights], [2, *weights.values()], k=count)]
+        if not script and self._rng.random() < 0.5:  # a short story, told many times
+            waits = self._rng.choices(("arrival", "rest", "event", "event"), k=4)
+            script = ["add", *(one for wait in waits for one in (wait, names.pop(), names.pop()))]
         self._focus = 0.9 if script else self._focus
         for name in islice(cycle(script), count) if script else names:
             pause, patience = self._rng.choice((0, 0, 0, 0.1, 0.5, 2)), self._rng.choice((0, 0.1, 1))
@@ -85,6 +89,11 @@ class Steps:
             if machine.id not in self._cluster.truth.members:
                 machine.kill()
             machine.start()
+
+    async def undrain_all(self) -> None:
+        for member in list(self._cluster.truth.members.values()):
+            if member.drain_until is not None:
+                await answered(node := self._node(), node.replica.change(Undrain(member.id)))
 
     async def verify_all(self) -> None:
         node = self._node()
@@ -300,6 +309,10 @@ class Steps:
         self._ask(f"removes {machine.name}", lambda node: node.node_actions.remove(machine.id, force=True))
         self._for_a_while(f"{machine.name} is not restarted", machine.restart)
 
+    def drain(self) -> None:
+        node_id = self._victim().me.id
+        self._ask(f"drains {node_id}", lambda node: node.node_actions.drain(node_id, 0))
+
     def damage(self) -> None:
         self._cluster.damage = 0.3
         self._for_a_while("the network damages pieces", lambda: setattr(self._cluster, "damage", 0.0))
@@ -316,6 +329,11 @@ class Steps:
             await asyncio.sleep(0.1)
             if time.time() > max(began, self._cluster.active_at) + 0.3 and not any(task.assigned_to for task in tasks):
                 return
+
+    async def event(self) -> None:
+        """Wait for the next log entry, publication or proof."""
+        await self._disks.on_event.wait(0)
+        await self._disks.on_event.wait(1)
 
     async def arrival(self) -> None:
         """Wait until a file is published."""

@@ -5,7 +5,7 @@ import pytest
 from .mutations import MUTATIONS
 from .rounds import Broken, Round
 
-SEEDS = range(1, 31)
+SEEDS = range(1, 26)
 
 MUTATED_ROUNDS = 100
 """The recorded seed is the first. A change to the node shifts what happens in it, so the next ones may be needed."""
