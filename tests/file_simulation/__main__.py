@@ -16,6 +16,7 @@ def main() -> int:
     parser.add_argument("rounds", type=int, nargs="?", default=1)
     parser.add_argument("--seed", type=int, default=1, help="seed of the first round")
     parser.add_argument("--steps", type=int, default=60, help="steps per round")
+    parser.add_argument("--script", default="", help='repeat these steps, such as "add rest move arrival kill"')
     parser.add_argument("--without", choices=MUTATIONS, help="take out this safeguard")
     parser.add_argument("-v", "--verbose", action="store_true", help="show what happens in each round")
     args = parser.parse_args()
@@ -24,7 +25,7 @@ def main() -> int:
     if mutation:
         mutation.apply(pytest.MonkeyPatch())
     for seed in range(args.seed, args.seed + args.rounds):
-        round = Round(seed, args.steps, mutation.script.split() if mutation else ())
+        round = Round(seed, args.steps, (mutation.script if mutation else args.script).split())
         try:
             round.play()
         except Broken as error:

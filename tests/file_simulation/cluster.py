@@ -203,6 +203,13 @@ class _Consensus(FakeConsensus):
     async def propose(self, payload: bytes, *, timeout: float) -> None:
         await asyncio.sleep(self.rng.uniform(0, 3 if self.process.is_slow else 0.02))
         await super().propose(payload, timeout=timeout)
+        self._hang()
+
+    async def barrier(self, *, timeout: float) -> None:
+        await super().barrier(timeout=timeout)
+        self._hang()
+
+    def _hang(self) -> None:
         if self.process.next_hang_s:
             self.process.hangs_until, self.process.next_hang_s = time.monotonic() + self.process.next_hang_s, 0
 

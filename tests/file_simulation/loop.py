@@ -23,7 +23,7 @@ class Killed(BaseException):
 class Process:
     """The tasks of one run of a node. `calls_left`: changes to its disk until it is killed. `error_rate`: the part of them
     that fail. `is_slow`, `hangs_until`: the state of its disk, the latter in loop time. `next_hang_s`: for how
-    long it hangs after the next proposal."""
+    long it hangs after the next request to the leader."""
 
     def __init__(self, name: str, on_kill: Callable[[], None]) -> None:
         self.name = name

@@ -51,6 +51,7 @@ MUTATIONS = {
         "False",
         "too few copies|the last copy was deleted",
         "add rest move arrival slow move move move rest",
+        seed=11,
     ),
     "digests": Mutation(
         StoredFiles._compare,
@@ -75,6 +76,7 @@ MUTATIONS = {
         "if False",
         "the last copy was deleted|too few copies|is not",
         "add add rest delete_file delete_file add rest",
+        seed=2,
     ),
     "fresh-proof": Mutation(
         StoredFiles._delete,
@@ -82,6 +84,7 @@ MUTATIONS = {
         "False",
         "the last copy was deleted",
         "add rest move arrival hang rest delete_file rest",
+        seed=3,
     ),
     "tombstones": Mutation(
         ClusterState.note_removed,
@@ -89,6 +92,7 @@ MUTATIONS = {
         "] = False",
         "a file of a deleted task is left",
         "add rest kill remove rest",
+        seed=2,
     ),
     "scan-after-restart": Mutation(
         CopyKeeper._scan,
@@ -96,6 +100,7 @@ MUTATIONS = {
         "()",
         "a file of a deleted task is left|not listed",
         "add rest kill remove rest",
+        seed=3,
     ),
     "marker": Mutation(
         Marker.problem,
@@ -118,12 +123,13 @@ MUTATIONS = {
         "False",
         "a job has ended without",
         "add rest slow copy arrival delete_file move move",
+        seed=2,
     ),
     "completed-on-arrival": Mutation(
         file_commands.add_files, '"deliver" if is_due', '"complete" if is_due', "is completed before", "add rest"
     ),
     "audit": Mutation(
-        CopyKeeper._audit, "self.notice([task_id])", "pass", "copies are lacking", "add rest delete_file"
+        CopyKeeper._audit, "self.notice([task_id])", "pass", "copies are lacking", "add rest delete_file", seed=2
     ),
     "doubt": Mutation(
         StoredFiles._unlink,

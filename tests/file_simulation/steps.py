@@ -295,7 +295,7 @@ class Steps:
         self._for_a_while(f"slow: {[node.me.name for node in nodes]}", lambda: set_slow(False))
 
     def hang(self) -> None:
-        """Stop a node's disk after its next proposal, for longer than a proof lasts."""
+        """Stop a node's disk after its next request to the leader, for longer than a proof lasts."""
         (process := self._victim().process).next_hang_s = CHECK_S + 5
         self._for_a_while(f"the disk of {process.name} may hang", lambda: setattr(process, "next_hang_s", 0))
 
