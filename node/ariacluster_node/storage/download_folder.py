@@ -122,6 +122,10 @@ class DownloadFolder:
             raise Unavailable("storage.with_advice", problem=problem, advice=self.marker.advice)
         return real_folder(self.staging.parent) and real_folder(self.staging)
 
+    def has_other_nodes(self) -> bool:
+        """Return whether another node has used the folder. Each one creates its staging folder first."""
+        return bool(set(os.listdir(self.staging.parent)) - {self.staging.name, "folder", "disks", "manifests"})
+
     def make_staging(self) -> None:
         """Create this node's staging folder, and the marker of a new download folder."""
         if self.has_staging() and self.marker.id:

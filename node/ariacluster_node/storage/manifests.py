@@ -196,8 +196,9 @@ class Manifests:
             size = self._append(own or self._new_name(), stamped)
             self._read_journals()
             if size > self._max_bytes:
-                # A forgotten manifest would come back from an older line in another node's journal.
-                is_shared = bool(self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*"))
+                # A forgotten manifest would come back from another node's journal, or stay in its index.
+                others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
+                is_shared = bool(others) or self._folder.has_other_nodes()
                 query = "SELECT id, bytes FROM manifests WHERE writer = ? AND (task != '' OR ?)"
                 live = dict(self._query(query, self._node, is_shared))
                 self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES

@@ -420,6 +420,8 @@ class StoredFiles:
 
         def publish() -> Manifest:
             known = self._manifests.get(manifest.id) or manifest
+            if known.files and numbers is None:  # another node of this folder was faster
+                raise NotReady("file_error.outdated")
             files = list(known.files) or [
                 ManifestFile(name=one.path, size=one.size, modified=0) for one in listing.files
             ]

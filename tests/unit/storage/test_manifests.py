@@ -143,6 +143,14 @@ async def test_compaction_does_not_bring_back_a_manifest_of_another_node(nodes: 
     assert await tasks(nodes.start(root, OTHER)) == await tasks(nodes.start(root, NEW)) == []
 
 
+async def test_node_that_only_reads_forgets_a_manifest_despite_compaction(nodes: Nodes, root: Path) -> None:
+    manifest, reader = await download(nodes.start(root), FILES), nodes.start(root, OTHER)
+    assert await tasks(reader) == [A]
+    await forget(nodes.start(root), manifest)
+    await work_until_compacted(nodes.start(root))
+    assert await tasks(reader) == []
+
+
 @pytest.mark.parametrize("node", [NODE, OTHER])
 @pytest.mark.parametrize("is_forgotten", [False, True])
 async def test_path_never_goes_back_to_an_earlier_owner(
