@@ -108,6 +108,8 @@ class CopyWork:
             lost_files=tuple(faults)[:MAX_LOST_FILES],
             error=copy.error if copy else "",
         )
+        if copy and copy.state is CopyState.DROPPING and not findings.files:  # the report of its deletion was refused
+            found = replace(found, state=CopyState.WANTED, damage="")
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(self._unchanged(task, copy), error=copy.error):
             log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")

@@ -115,7 +115,9 @@ class Publisher:
                 parent = _checked(move.target).rpartition("/")[0]
                 made = missing_folders(self._root, parent)  # a symlink may have appeared
                 changed.update(self._root / path for path in (parent, *(one.rpartition("/")[0] for one in made)))
-                if not is_pending:
+                if is_retry and self._has_appeared(move):  # it gets no fingerprint: a user may have edited it since
+                    if is_pending:
+                        self._staged(min(move.staged.values())).unlink()
                     continue
                 for path in made:
                     (self._root / path).mkdir(exist_ok=True)
