@@ -175,12 +175,14 @@ def reason_text(task: TaskResource) -> str:
     if task.status == "failed":
         error = task.error_message or task.reason
         return f"needs a new link: {error}" if task.needs_link and not task.login_host else error
-    return "" if task.is_settled and not task.transfers else task.reason
+    return "" if task.is_settled and not task.reason_code.startswith("copy.") else task.reason
 
 
 def obstacles(task: TaskResource) -> list[str]:
     """Return a sentence for each node that can't get the task's files now."""
     blocked = (one for one in task.transfers if one.reason)
+    if task.reason_code == "copy.too_few":
+        return [task.reason]
     return [
         to_text(message("copy.waiting", node=one.node.name, reason=one.reason_code or one.reason)) for one in blocked
     ]

@@ -150,8 +150,8 @@ def portable_paths(paths: Iterable[str], rename: Callable[[str], str] = portable
     taken: set[str] = set()
 
     def claim(path: str, _is_folder: bool) -> bool:
-        is_free = _folded(path) not in taken
-        taken.add(_folded(path))
+        is_free = folded(path) not in taken
+        taken.add(folded(path))
         return is_free
 
     return distinct_paths(paths, rename, claim)
@@ -194,7 +194,8 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
     return chosen
 
 
-def _folded(path: str) -> str:
+def folded(path: str) -> str:
+    """Return the same for all paths that a disk may take for one."""
     return unicodedata.normalize("NFD", path.upper().casefold())
 
 

@@ -251,10 +251,11 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The files of one task in one download folder, which `Member.folder` identifies.
 
     `paths`: those that differ from `Result.files`, by file number. `job`: stays set until the files have arrived once.
-    `replaces`: the folder that they leave then. `damage`: why the copy is damaged or away. `error`: why its job or its
-    deletion has failed. `lost_files`: numbers of files that it has lost; if that happens twice to one of them, it is
+    `replaces`: the folder that they leave then. `damage`: why the copy is damaged, away or in doubt. `error`: why its job or
+    its deletion has failed. `lost_files`: numbers of files that it has lost; if that happens twice to one of them, it is
     `left_out` of `copies`. `delivered`: the files have arrived for the current `deliver_to`. `surplus`: the copy may be
-    dropped. `verify`: a user wants all its bytes checked. `changed_at`: ms since the epoch.
+    dropped. `verify`: a user wants all its bytes checked. `arrived_at`: when its last job was done, and `changed_at`, in ms
+    since the epoch.
     """
 
     folder: str
@@ -271,6 +272,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     delivered: bool = False
     surplus: bool = False
     verify: bool = False
+    arrived_at: int = 0
     changed_at: int = 0
 
 

@@ -99,6 +99,8 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
     reason_code: str = ""
     surplus: bool = False
+    in_doubt: bool = False
+    """A file was touched before its digests were known, so nothing can show that it is intact."""
     verifying: bool = False
     verified_bytes: int = 0
     lost_files: list[int] = []

@@ -19,7 +19,7 @@ from tests.lab.test_copies import arrived, interrupt_copy
 from tests.lab.test_handoff import lan
 
 HOSTS = 8
-EQUAL, LAN = "100mbit", "1gbit"
+EQUAL, LAN = "50mbit", "1gbit"
 """The links while a file spreads, and otherwise. Eight faster hosts would wait for the cores of one machine."""
 
 READERS = 50

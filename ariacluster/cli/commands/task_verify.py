@@ -157,8 +157,10 @@ class Verification(Watch):
     def _result(self, task: TaskResource, copy: LocationResource) -> tuple[str, str]:
         if copy.state == CopyState.DAMAGED:
             return "damaged", copy.reason
-        if copy.verifying or copy.state == CopyState.AWAY:
-            return "unchecked", copy.reason or f"{copy.node.name} is offline."
+        if copy.verifying or copy.in_doubt or copy.state in (CopyState.AWAY, CopyState.DROPPING):
+            return "unchecked", copy.reason or (
+                f"{copy.node.name} is offline." if copy.verifying else "It is being deleted."
+            )
         finding = self._finding(task, copy)
         return "repaired" if finding else "intact", finding
 

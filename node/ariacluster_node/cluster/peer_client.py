@@ -2,8 +2,9 @@
 
 import asyncio
 import io
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from enum import StrEnum
 from typing import NamedTuple, Protocol, TypeVar
 from urllib.parse import quote, unquote
@@ -58,6 +59,9 @@ FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.
 
 FILE_BUFFER = 128 * 1024
 """Bytes of a file that are read ahead for each reader."""
+
+WAKE_BYTES = 128 * 1024
+"""Bytes of a large response that are handled at once, at least."""
 
 DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
 """Long enough for 15 MiB over slow Wi-Fi."""
@@ -469,10 +473,30 @@ def _decode(body: bytes, type_: type[T], api_address: str) -> T:
 async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
     """Return the body, or its first `max_bytes`."""
     parts, left = [], max_bytes
-    while left > 0 and (part := await response.content.read(left)):
-        parts.append(part)
-        left -= len(part)
+    with _wake_threshold(response) as wake_after:
+        while left > 0 and (part := await response.content.read(left)):
+            parts.append(part)
+            left -= len(part)
+            wake_after(min(WAKE_BYTES, (response.content_length or 0) - response.content.total_bytes))
     return b"".join(parts)
+
+
+@contextmanager
+def _wake_threshold(response: aiohttp.ClientResponse) -> Iterator[Callable[[int], None]]:
+    """Yield a function that sets how many bytes the kernel collects before it wakes the event loop. Otherwise, each packet of
+    a slow link costs a turn of the loop."""
+    transport = response.connection.transport if response.connection else None
+    sock = transport.get_extra_info("socket") if transport else None
+
+    def wake_after(count: int) -> None:
+        if sock is not None:
+            with suppress(OSError):  # it has been closed
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, count))
+
+    try:
+        yield wake_after
+    finally:
+        wake_after(1)
 
 
 def _no_answer(api_address: str, error: Exception) -> Unavailable:

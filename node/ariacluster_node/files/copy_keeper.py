@@ -28,7 +28,7 @@ from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import BLOCK_BYTES, Source
 from ariacluster_node.storage.manifests import Manifests
-from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 
@@ -37,13 +37,18 @@ log = structlog.get_logger()
 INTERVAL_S = 2.0
 """Seconds between two looks at the folder's marker, and at least between two audits of a copy."""
 
-AUDITED_FILES_PER_S = 100
+AUDITED_TASKS_PER_S, AUDITED_FILES_PER_S = 20, 500
+"""This takes about 2 % of a core."""
 
 FIRST_PAUSE_S, MAX_PAUSE_S = 0.5, 30.0
 """Seconds until failed work is tried again. The pause doubles each time."""
 
-ARRIVAL_S = 10.0
-"""Seconds for which an arrival in another folder replaces a check of that copy."""
+ARRIVAL_S = 5.0
+"""An arrival in another folder replaces a check of that copy if this node learns of it within this many seconds, and acts
+within as many."""
+
+RARELY_S = 300.0
+"""Seconds after which a loop runs even if nothing has woken it, because a disk may have recovered."""
 
 REFRESH_S = 2.0
 """Seconds for which a request waits for a check and its report."""
@@ -63,11 +68,14 @@ class _Lane(Enum):
 
     JOB = "fetch for a user"
     RULE = "fetch for `copies`"
+    SMALL = "fetch a few bytes"
+    FOLLOW = "follow a download"
     VERIFY = "read all bytes"
     CHECK = "check and drop"
 
 
-_WIDTH = {_Lane.JOB: 8, _Lane.RULE: 4, _Lane.VERIFY: 1, _Lane.CHECK: 8}
+_FETCHING = {_Lane.JOB: 16, _Lane.RULE: 8, _Lane.SMALL: 8, _Lane.FOLLOW: 64}
+_WIDTH = {**_FETCHING, _Lane.VERIFY: 1, _Lane.CHECK: 8}
 """Tasks at a time. Most that fetch wait for one of `MAX_TRANSFERS`, or for their download."""
 
 
@@ -222,23 +230,19 @@ class CopyKeeper:
             self._pauses.pop(after.id, None)
         if (has_new_files and (after.attempt > 1 or is_new)) or self._has_work(before) or self._has_work(after):
             self.notice([after.id])
-        if new is None:
-            return
+        if new is not None:
+            self._note_arrivals(before, after)
+
+    def _note_arrivals(self, before: Task, after: Task) -> None:
+        """Remember the copies that have just arrived to replace this folder's. Old log entries prove nothing."""
+        since = max(self._started_at or 0, self._clock.now() - 1000 * ARRIVAL_S)
         arrivals = self._arrivals.pop(after.id, (after, {}))[1]
         for copy in after.copies:
             was = before.copy_in(copy.folder) or copy
-            has_arrived = (copy.delivered and not was.delivered) or (
-                was.replaces == folder and new.surplus and not copy.job
-            )
-            is_fresh = (self._started_at or 0) <= copy.changed_at > self._clock.now() - 1000 * ARRIVAL_S / 2
-            if (
-                has_arrived
-                and is_fresh
-                and copy.state is CopyState.STORED
-                and copy.folder != folder
-                and not (old and old.surplus and not copy.delivered)
-            ):
+            is_replacement = was.job is CopyJob.DELIVERY or was.replaces == self._files.folder
+            if is_replacement and was.arrived_at != copy.arrived_at >= since and copy.state is CopyState.STORED:
                 arrivals[copy.folder] = time.time()
+        arrivals.pop(self._files.folder, None)
         if arrivals:
             self._arrivals[after.id] = after, arrivals
 
@@ -248,7 +252,7 @@ class CopyKeeper:
 
     def _fresh_arrivals(self, task_id: str) -> dict[str, float]:
         found = self._arrivals[task_id][1] if task_id in self._arrivals else {}
-        return {folder: at for folder, at in found.items() if 0 <= time.time() - at < ARRIVAL_S / 2}
+        return {folder: at for folder, at in found.items() if 0 <= time.time() - at < ARRIVAL_S}
 
     async def _watch_folder(self) -> None:
         """Record in the table which folder this node has, and whether it has been away for `node_timeout`."""
@@ -278,7 +282,7 @@ class CopyKeeper:
                 copy = task.copy_in(self._files.folder) if task else None
                 if task and task.result and copy and _is_audited(task, copy):
                     self.notice([task_id])
-                    await asyncio.sleep(task.result.file_count / AUDITED_FILES_PER_S)
+                    await asyncio.sleep(1 / AUDITED_TASKS_PER_S + task.result.file_count / AUDITED_FILES_PER_S)
                 if count % TASKS_PER_STEP == 0:
                     await asyncio.sleep(0.1)
 
@@ -288,6 +292,7 @@ class CopyKeeper:
                 await self._scan()
         if self._members_changed:  # a folder may be back, or have another keeper
             self._members_changed = False
+            self._wake_remover()
             self._noticed |= dict.fromkeys(self._pauses)
             self._pauses.clear()
             for count, task_id in enumerate(list(self._replica.state.watched), 1):
@@ -334,14 +339,17 @@ class CopyKeeper:
         copy = task.copy_in(self._files.folder)
         if copy is None or not (copy.job or copy.verify) or not self.work.is_keeper(task):
             return _Lane.CHECK
-        if copy.verify and task.result and copy.state is not CopyState.DROPPING:
+        if copy.verify and task.result:
             return _Lane.VERIFY
         if not (copy.job and folders_of(self._replica.state.members)[copy.folder].takes_files):
             return _Lane.CHECK
+        if task.result is None or task.result.total_bytes <= BLOCK_BYTES:
+            return _Lane.SMALL if task.result else _Lane.FOLLOW
         return _Lane.RULE if copy.job is CopyJob.RULE else _Lane.JOB
 
     def _goal_of(self, task: Task | None) -> object:
-        return task and (self._lane_of(task), task.spec.dir)
+        lane = task and self._lane_of(task)
+        return task.spec.dir if task and lane in _FETCHING else lane
 
     def _start_work(self, group: asyncio.TaskGroup) -> None:
         for lane, waiting in self._lanes.items():
@@ -379,11 +387,11 @@ class CopyKeeper:
 
     async def _reconcile(self, task: Task, lane: _Lane) -> None:
         copy, is_keeper = task.copy_in(self._files.folder), self.work.is_keeper(task)
-        if copy and lane in (_Lane.JOB, _Lane.RULE):
+        if copy and lane in _FETCHING:
             await self.work.fetch(task, copy)
             return
         if not (copy and copy.job and is_keeper):
-            await self._files.discard_incoming(task.id)
+            await self.work.discard(task.id)
         if task.result is None:
             return
         known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
@@ -392,7 +400,7 @@ class CopyKeeper:
             await self.work.check(task)
         elif copy and is_keeper and copy.state is not CopyState.WANTED:
             if copy.state is not CopyState.DROPPING:
-                await self.work.check(task, reread=lane is _Lane.VERIFY)
+                await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.work.drop(task, copy, self._fresh_arrivals(task.id))
         for manifest_id in known - {task.result.manifest} if lane is _Lane.CHECK else ():
@@ -415,7 +423,7 @@ class CopyKeeper:
 
     async def _obey_removals(self) -> None:
         while True:
-            await self._wake_remover.wait(MAX_PAUSE_S)
+            await self._wake_remover.wait(RARELY_S)
             if not self._removed:  # a disk may have been away when the job of its incoming files ended
                 with suppress(AriaClusterError):
                     self.notice(await self._files.incoming_tasks())
@@ -427,6 +435,10 @@ class CopyKeeper:
                 except AriaClusterError as error:
                     for task_id in task_ids:
                         self._pause(task_id, error)
+            with suppress(AriaClusterError):
+                if self._may_work:
+                    state = self._replica.state
+                    await self._files.discard_abandoned(state.members, state.removed_ids)
 
     async def _remove(self, task_ids: list[str]) -> None:
         """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
@@ -437,7 +449,7 @@ class CopyKeeper:
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
             try:
                 if task_id in incoming:
-                    await self._files.discard_incoming(task_id)
+                    await self.work.discard(task_id)
                 if manifests and await self._files.is_staged(task_id):
                     continue  # the worker notices it again when it is done
                 if with_data:
@@ -473,7 +485,7 @@ class CopyKeeper:
 
         tried: set[tuple[str, str]] = set()
         while True:
-            await self._wake_hasher.wait(10 * MAX_PAUSE_S)
+            await self._wake_hasher.wait(RARELY_S)
             with suppress(AriaClusterError):
                 unhashed = await self._files.from_manifests(Manifests.unhashed)
                 tried.intersection_update(unhashed)  # these have files that are missing or changed
@@ -484,7 +496,7 @@ class CopyKeeper:
 
 
 def _is_audited(task: Task, copy: Copy) -> bool:
-    is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING
+    is_needed = bool(task.spec.copies) or task.state is TaskState.DELIVERING or copy.surplus
     return not copy.job and (is_needed or copy.state is CopyState.AWAY)
 
 

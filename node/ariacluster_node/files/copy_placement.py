@@ -35,7 +35,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     stored = stored_folders(task, folders)
 
     def is_needed(copy: Copy) -> bool:
-        if task.state in INACTIVE or copy.folder not in folders:
+        if task.state in INACTIVE or copy.folder not in folders or (task.result is None and copy.folder in stored):
             return False
         if copy.job is CopyJob.RULE:
             return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)

@@ -64,7 +64,7 @@ class CopyResources:
         return unavailable or self._reason(task, transfers) if task.result else "", fields
 
     def _location(self, task: Task, copy: Copy, member: Member) -> LocationResource:
-        view, reason = self._nodes[member.id].view, copy.damage or ("" if copy.job else copy.error)
+        view, reason = self._nodes[member.id].view, ("" if copy.job else copy.error) or copy.damage
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)
         files = task.files_in(copy)
@@ -82,6 +82,7 @@ class CopyResources:
             reason=to_text(reason),
             reason_code=reason,
             surplus=copy.surplus,
+            in_doubt=copy.state is CopyState.STORED and bool(copy.damage),
             lost_files=list(copy.lost_files),
             verifying=copy.verify,
             verified_bytes=progress.completed if copy.verify and progress and not progress.active else 0,
@@ -129,7 +130,9 @@ class CopyResources:
         if transfers:
             blocked = max(transfers, key=lambda one: one.reachable)
             return message("copy.waiting", node=blocked.node.name, reason=blocked.reason_code)
-        return message("file_error.no_target", node=task.spec.deliver_to) if is_delivering else ""
+        if is_delivering:
+            return message("file_error.no_target", node=task.spec.deliver_to)
+        return "copy.too_few" if copy_placement.lacks_copies(task, self._folders) else ""
 
     def _progress(self, task: Task, member: Member) -> Progress | None:
         report = self._nodes[member.id].view.report if member.id in self._nodes else None

@@ -4,16 +4,17 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, NotFound, NotReady, Unavailable
+from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
-from ariacluster.messages import shorten
+from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
@@ -32,7 +33,7 @@ from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.storage.manifests import Manifest
-from ariacluster_node.storage.stored_files import Findings, Proof, StoredFiles
+from ariacluster_node.storage.stored_files import Depth, Findings, Proof, StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from ariacluster_node.system.status_report import Progress
 
@@ -43,6 +44,15 @@ MAX_TRANSFERS = 2
 
 PROOF_S = 60.0
 """Seconds for which a check of another copy allows a deletion. Wall time, because that goes on while a machine sleeps."""
+
+
+class _Fetched(NamedTuple):
+    """Files that have arrived in the folder `incoming`: all of `listing`, or those with these `numbers`."""
+
+    manifest_id: str
+    listing: Listing
+    incoming: Path
+    numbers: set[int] | None
 
 
 class CopyWork:
@@ -56,6 +66,8 @@ class CopyWork:
         self._bandwidth = bandwidth
         self._slots = asyncio.Semaphore(MAX_TRANSFERS)
         self._verified: dict[str, int] = {}
+        self._unpublished: dict[str, _Fetched] = {}
+        """Kept for the next try, which would otherwise read all bytes again."""
         self._differing: set[tuple[str, str]] = set()
         """The manifests of an attempt that has lost and of the winner, if another proof would not delete more files."""
 
@@ -73,16 +85,17 @@ class CopyWork:
 
     # -- check ----------------------------------------------------------------------------------------------------
 
-    async def check(self, task: Task, *, reread: bool = False, **report: Any) -> Findings:
+    async def check(self, task: Task, depth: Depth = Depth.QUICK, **report: Any) -> Findings:
         """Check the task's copy, and report what the table doesn't know yet. `report`: further fields of `ReportCopy`."""
         assert task.result is not None
+        reread = depth is Depth.FULL
 
         def on_read(length: int) -> None:
             if reread:
                 self._verified[task.id] = self._verified.get(task.id, 0) + length
 
         try:
-            findings = await self._files.check(task.result.manifest, reread=reread, on_read=on_read)
+            findings = await self._files.check(task.result.manifest, depth, on_read=on_read)
             if reread:
                 await self._files.hash(task.result.manifest)
             await self._report(task, findings, verified=reread, **report)
@@ -97,6 +110,7 @@ class CopyWork:
         copy, faults = task.copy_in(self._files.folder), findings.faults
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
+        doubts = (message("copy.unsure", name=file.path) for file in findings.files.values() if file.is_doubted)
         found = ReportCopy(
             task=task.id,
             folder=self._files.folder,
@@ -104,11 +118,16 @@ class CopyWork:
             expected=copy_hash(copy),
             state=CopyState.AWAY if away else CopyState.DAMAGED if damage else CopyState.STORED,
             paths=differing_paths(task.result, [file.path for file in findings.files.values()]),
-            damage=shorten(damage.message, MAX_MESSAGE_CHARS) if damage else "",
+            damage=shorten(damage.message if damage else next(doubts, ""), MAX_MESSAGE_CHARS),
             lost_files=tuple(faults)[:MAX_LOST_FILES],
             error=copy.error if copy else "",
         )
-        if copy and copy.state is CopyState.DROPPING and not findings.files:  # the report of its deletion was refused
+        if (
+            copy
+            and not findings.files
+            and (copy.state is CopyState.DROPPING or set(self._stored(task)) - {copy.folder})
+        ):
+            # It has been dropped, but that report was refused, or went to a cluster that has merged since.
             found = replace(found, state=CopyState.WANTED, damage="")
         report = replace(found, **fields)
         if copy is None or replace(report, lost_files=()) != replace(self._unchanged(task, copy), error=copy.error):
@@ -139,11 +158,13 @@ class CopyWork:
         """Do the copy's job: get the files that it lacks. Return without them if no node can send them now."""
         manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
         if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
-            await self.check(task, arrived=True)  # they have arrived once, whatever the user has done with them since
+            await self.check(
+                task, Depth.SURE, arrived=True
+            )  # they have arrived once, whatever the user has done with them since
             return
         numbers = None
         if manifest:
-            findings = await self._files.check(manifest.id)
+            findings = await self._files.check(manifest.id, Depth.SURE)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
@@ -152,45 +173,62 @@ class CopyWork:
         if not self._locate(task.id)[1]:
             return
         incoming = await self._files.incoming_folder(task.id, manifest.dir if manifest else task.spec.dir)
-        source = PeerSource(self._peers, lambda: self._locate(task.id), lambda: self._upstream(task.id))
-        into = IncomingFiles(incoming, self._replica.state.settings.min_free)
-        transfer = Transfer(source, into, throttles=[self._bandwidth.throttle], slots=self._slots)
-        self.transfers[task.id] = transfer
-        try:
-            with self._bandwidth.used_by(transfer):
-                listing = await transfer.run(numbers)
-            # This node may have been cut off, and the task removed or its job given to another node of this folder.
-            await self._replica.sync()
-            task = await self._still_wanted(task, source.listed, listing, is_new=manifest is None)
-            assert task.result is not None
-            new = Manifest(id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir)
-            manifest = await self._files.add(manifest or new, listing, numbers, incoming)
-        except AriaClusterError as error:
-            if error is source.error:
-                raise Unavailable(SOURCE_ERROR, error=error.message) from None
-            raise
-        finally:
-            del self.transfers[task.id]
-        log.info("copy arrived", task=task.id, bytes=transfer.total)
+        fetched = await self._fetch(task.id, incoming, numbers)
+        # This node may have been cut off, and the task removed or its job given to another node of this folder.
+        await self._replica.sync()
+        task = await self._still_wanted(task, fetched, is_new=manifest is None)
+        assert task.result is not None
+        self._unpublished[task.id] = fetched
+        new = Manifest(id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir)
+        manifest = await self._files.add(manifest or new, fetched.listing, numbers, incoming)
+        del self._unpublished[task.id]
+        log.info("copy arrived", task=task.id)
         if numbers:  # the other files were checked before the repair, which may have taken hours
-            await self.check(self._current(task.id), arrived=True)
+            await self.check(self._current(task.id), Depth.SURE, arrived=True)
             return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
-    async def _still_wanted(self, before: Task, listed: FilesRef | None, listing: Listing, *, is_new: bool) -> Task:
-        task = self._current(before.id)
+    async def _fetch(self, task_id: str, incoming: Path, numbers: set[int] | None) -> _Fetched:
+        into, known = (
+            IncomingFiles(incoming, self._replica.state.settings.min_free),
+            self._unpublished.pop(task_id, None),
+        )
+        if known and (known.incoming, known.numbers) == (incoming, numbers):
+            files = {n: file for n, file in enumerate(known.listing.files, 1) if numbers is None or n in numbers}
+            if await into.prepare(files) == {number: file.size for number, file in files.items()}:
+                return known
+        source = PeerSource(self._peers, lambda: self._locate(task_id), lambda: self._upstream(task_id))
+        transfer = self.transfers[task_id] = Transfer(
+            source, into, throttles=[self._bandwidth.throttle], slots=self._slots
+        )
+        try:
+            with self._bandwidth.used_by(transfer):
+                listing = await transfer.run(numbers)
+        except AriaClusterError as error:
+            if error is not source.error:
+                raise
+            # A download that is paused or moves has not failed.
+            kind = Unavailable if self._current(task_id).result and self._locate(task_id)[1] else NotReady
+            raise kind(SOURCE_ERROR, error=error.message) from None
+        finally:
+            del self.transfers[task_id]
+        return _Fetched(source.version, listing, incoming, numbers)
+
+    async def discard(self, task_id: str) -> None:
+        """Delete what has arrived for a job that has ended."""
+        self._unpublished.pop(task_id, None)
+        await self._files.discard_incoming(task_id)
+
+    async def _still_wanted(self, before: Task, fetched: _Fetched, *, is_new: bool) -> Task:
+        task, files = self._current(before.id), fetched.listing.files
         copy, result = task.copy_in(self._files.folder), task.result
-        if not (copy and copy.job and result and listed and self.is_keeper(task) and task.spec.dir == before.spec.dir):
+        if not (copy and copy.job and result and self.is_keeper(task) and task.spec.dir == before.spec.dir):
             raise NotReady("file_error.outdated")
-        if listed.version != result.manifest or is_new == bool(
-            await self._files.from_manifests(lambda known: known.get(result.manifest))
-        ):
+        is_known = await self._files.from_manifests(lambda manifests: manifests.get(result.manifest) is not None)
+        if fetched.manifest_id != result.manifest or is_new == is_known:
             raise NotReady("file_error.outdated")
-        if (len(listing.files), listing.length, sum(file.size for file in listing.files)) != (
-            result.file_count,
-            result.total_bytes,
-            result.total_bytes,
-        ):
+        totals = {fetched.listing.length, sum(file.size for file in files)}
+        if len(files) != result.file_count or totals != {result.total_bytes}:
             raise NotFound("failure.copy")
         return task
 
@@ -228,6 +266,9 @@ class CopyWork:
                 await self.check(task, error="")
             return
         own = await self._contents(task.result.manifest)
+        files, faults, _ = await self._files.look(task.result.manifest)
+        if doubted := next((file for number, file in files.items() if file.is_doubted and number not in faults), None):
+            raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
         kept, proof = await self._proof(task, others, own, arrivals)
         await self._replica.change(DropCopy(task.id, copy.folder, kept))
         await self.delete(task.id, task.result.manifest, proof)
@@ -299,13 +340,13 @@ class CopyWork:
     async def _contents(self, manifest_id: str) -> set[bytes]:
         """Check and hash the files, and return the digests of those that are intact."""
         await self._files.hash(manifest_id)
-        files, faults, _ = await self._files.check(manifest_id)
+        files, faults, _ = await self._files.check(manifest_id, Depth.SURE)
         return {file.digests for number, file in files.items() if number not in faults and file.is_hashed}
 
     async def delete(self, task_id: str, manifest_id: str, proof: Proof | None = None) -> None:
         """Delete the files for a tombstone or with proof, and say in the history if changed ones stay."""
         if proof is None:
-            await self._files.check(manifest_id)
+            await self._files.check(manifest_id, Depth.SURE)
         kept = await self._files.delete(manifest_id, proof)
         log.debug("files deleted", task=task_id, kept=len(kept))
         if kept:

@@ -48,8 +48,8 @@ class PeerSource:
         upstream: Callable[[], Sequence[Member]] = list,
         patience: Mapping[type[AriaClusterError], float] | None = None,
     ) -> None:
-        self.listed: FilesRef | None = None
-        """The name of the files in the last listing."""
+        self.version = ""
+        """That of the files in the last listing."""
         self.error: AriaClusterError | None = None
         """The last error that this source has raised."""
         self._peers = peers
@@ -65,7 +65,7 @@ class PeerSource:
         async def ask(address: str, ref: FilesRef) -> Listing:
             listing = await self._peers.fetch_listing(address, ref)
             await asyncio.to_thread(check_lengths, listing)
-            self.listed = ref
+            self.version = ref.version
             return listing
 
         return await self._ask(ask)
@@ -159,7 +159,8 @@ class StoredSource:
 
 
 class Bandwidth:
-    """Divides a node's download limit between aria2 and the transfers: everything that runs gets the same."""
+    """Divides a node's download limit between aria2 and the transfers: everything that runs may have the same, and aria2
+    also gets what the transfers leave."""
 
     def __init__(self) -> None:
         self.throttle = Throttle(lambda: self._part(self._active))
@@ -180,7 +181,7 @@ class Bandwidth:
     def divide(self, limit: int, downloads: int) -> int:
         """Note the limit (bytes/s, 0 for none) and how many downloads run. Return aria2's part."""
         self._limit, self._downloads = limit, downloads
-        return self._part(downloads)
+        return max(self._part(downloads), limit - self.speed) if limit else 0
 
     @contextmanager
     def used_by(self, transfer: Transfer) -> Iterator[None]:

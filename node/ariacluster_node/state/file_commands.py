@@ -200,7 +200,7 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
             copy, lost_files=(*before.lost_files, *command.lost_files)[-MAX_LOST_FILES:], left_out=is_repeated
         )
     if command.arrived:
-        copy = replace(_without_job(copy), delivered=before.delivered or before.job is CopyJob.DELIVERY)
+        copy = replace(_without_job(copy), arrived_at=at, delivered=before.delivered or before.job is CopyJob.DELIVERY)
         if replaced := task.copy_in(before.replaces):
             task = _with(task, _surplus(replaced), at)
         is_news = before.state is not CopyState.STORED and task.state is TaskState.COMPLETED
@@ -232,7 +232,7 @@ def _finish_delivery(state: ClusterState, task: Task, _command: FinishDelivery, 
 def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> Outcome:
     if (copy := task.copy_in(command.folder)) is None or not may_drop(task, command.folder, command.kept):
         return Refusal("conflict", message("file_error.last_copy", name=name_of(task)))
-    state.put(_with(task, replace(copy, state=CopyState.DROPPING), at))
+    state.put(_with(task, replace(copy, state=CopyState.DROPPING, verify=False), at))
     return None
 
 
@@ -240,15 +240,22 @@ def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -
     if task.state is not TaskState.DELIVERING or copies_with_files(task, folders_of(state.members)):
         return _OUTDATED
     running = replace(without_files(state, task), state=TaskState.DOWNLOADING)
-    return failure_commands.fail(
-        state, running, Fail(task.id, task.attempt, FailureKind.NODE, 0, "failure.undelivered", 0), at
-    )
+    # A target that has had the files once must not get them again.
+    is_final = any(copy.delivered for copy in task.copies)
+    failure = Fail(task.id, task.attempt, FailureKind.NODE, 0, "failure.undelivered", 0, permanent=is_final)
+    return failure_commands.fail(state, running, failure, at)
 
 
 def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:
     if task.result is None:
         return Refusal("invalid_transition", message("file_error.none", name=name_of(task), state=task.state))
-    state.put(_with_all(task, (replace(copy, verify=copy.state is not CopyState.WANTED) for copy in task.copies), at))
+    state.put(
+        _with_all(
+            task,
+            (replace(copy, verify=copy.state not in (CopyState.WANTED, CopyState.DROPPING)) for copy in task.copies),
+            at,
+        )
+    )
     return None
 
 

@@ -7,6 +7,7 @@ all journals into an SQLite index in its data folder, which it can rebuild at an
 
 import errno
 import os
+import posixpath
 import sqlite3
 import threading
 import time
@@ -19,6 +20,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.file_names import folded
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
 from ariacluster_node.storage.safe_paths import sync_path
@@ -83,6 +85,7 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
     receipt. `content`: see `StagingFolder.content_hash`. `stamp` orders its versions. One without files is forgotten.
+    `real_dir`: where `dir` leads, if it has symlinks. `ignores_case`: its disk does.
     """
 
     id: str
@@ -94,6 +97,13 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     downloader: str = ""
     content: int | None = None
     stamp: int = 0
+    real_dir: str | None = None
+    ignores_case: bool = False
+
+    def place_of(self, file: ManifestFile) -> str:
+        """Return the file's path in a form that is the same for all its spellings."""
+        path = file.path if self.real_dir is None else posixpath.join(self.real_dir, file.path[len(self.dir) + 1 :])
+        return folded(path) if self.ignores_case else path
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -175,10 +185,10 @@ class Manifests:
             n: replace(_decode_file(data), claim=0) if is_taken else _decode_file(data) for n, data, is_taken in rows
         }
 
-    def note(self, manifest_id: str, number: int, file: ManifestFile) -> None:
-        """Record new findings about a file in the index only, unless it has been published again since."""
-        query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND claim = ?"
-        self._query(query, _encode(file), manifest_id, number, file.claim)
+    def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
+        """Change fields of a file in the index only, unless it is no longer as it was `seen`."""
+        query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND data = ?"
+        self._query(query, _encode(replace(seen, **findings)), manifest_id, number, _encode(seen))
 
     def save_digests(self, manifest_id: str) -> None:
         """Write the manifest with the digests that the index has got since it was saved."""
@@ -297,7 +307,10 @@ class Manifests:
         assert self._connection is not None
         self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
         self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
-        rows = ((manifest.id, n, file.path, file.claim, _encode(file)) for n, file in enumerate(manifest.files, 1))
+        rows = (
+            (manifest.id, n, manifest.place_of(file), file.claim, _encode(file))
+            for n, file in enumerate(manifest.files, 1)
+        )
         self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
 
     def _new_name(self) -> str:

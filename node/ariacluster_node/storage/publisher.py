@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
-from ariacluster_node.storage.manifests import Manifest, Manifests, Move, without_claims
+from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests, Move, without_claims
 from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, parts_of, remove, sync_path
 
 T = TypeVar("T")
@@ -72,7 +72,16 @@ class Publisher:
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
             moves.append(Move(target, sources, self._relative(tree) if tree else ""))
-        return replace(manifest, dir=dir, files=tuple(files), moves=tuple(moves), stamp=0)
+        real = os.path.relpath(os.path.realpath(self._root / dir), self._root.resolve()) if dir else dir
+        return replace(
+            manifest,
+            dir=dir,
+            files=tuple(files),
+            moves=tuple(moves),
+            stamp=0,
+            real_dir=None if real == dir else "" if real == "." else real,
+            ignores_case=os.path.exists(STAGING.upper().join(os.fspath(scratch).rsplit(STAGING, 1))),
+        )
 
     def publish_all(self, planned: Sequence[Manifest]) -> list[Manifest | Unavailable]:
         """Run the renames of a batch, one step at a time for all, to share the fsyncs. A manifest may be one that an earlier
@@ -132,12 +141,7 @@ class Publisher:
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
                 claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
                 for number in move.staged:
-                    with suppress(FileNotFoundError):
-                        status = os.lstat(self._root / (file := files[number - 1]).path)
-                        if (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
-                            files[number - 1] = replace(
-                                file, claim=claim, fingerprint=fingerprint_of(status), is_doubted=False
-                            )
+                    files[number - 1] = self._placed(files[number - 1], claim)
         except (OSError, Unavailable) as error:
             with suppress(OSError, Unavailable):
                 if isinstance(error, OSError) and error.errno == errno.EXDEV:
@@ -145,6 +149,14 @@ class Publisher:
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
             raise
         return replace(manifest, files=tuple(files), moves=())
+
+    def _placed(self, file: ManifestFile, claim: int) -> ManifestFile:
+        """Return the file with the fingerprint that its rename has just given it."""
+        with suppress(FileNotFoundError, NotADirectoryError):
+            status = os.lstat(self._root / file.path)
+            if (status.st_size, status.st_mtime_ns) == (file.size, file.modified):
+                return replace(file, claim=claim, fingerprint=fingerprint_of(status), is_doubted=False)
+        return file
 
     def _assemble(self, move: Move, paths: Mapping[int, str]) -> Path:
         """Return the file or folder to rename."""

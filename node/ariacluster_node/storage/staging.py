@@ -24,7 +24,7 @@ from ariacluster_node.storage.interface import (
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, list_tree, remove
-from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles
 
 _ARRIVING = "arriving"
@@ -135,7 +135,9 @@ class LocalDownloadStorage:
 
     async def is_intact(self, task_id: str) -> bool:
         manifest = await in_thread("storage.cannot_read", self._finished.receipt_of, task_id)
-        return manifest is not None and not manifest.moves and not (await self.files.check(manifest.id)).faults
+        return (
+            manifest is not None and not manifest.moves and not (await self.files.check(manifest.id, Depth.SURE)).faults
+        )
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._discard)

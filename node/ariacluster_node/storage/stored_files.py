@@ -5,6 +5,7 @@ so it could name any of the user's files.
 
 `_open` is the one check. It raises `NotFound` for a missing file, `Conflict` for a changed one, and `Unavailable` if its disk
 is away. A matching fingerprint proves that a file is intact; otherwise its digests decide, and renew the fingerprint.
+On FAT and exFAT, which have no ctime, it only saves routine checks from reading the file.
 """
 
 import asyncio
@@ -14,8 +15,9 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress
+from enum import Enum
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -49,6 +51,14 @@ CHECKED_AT_ONCE_BYTES = 64 << 20
 
 _INCOMING = "copies"
 """Below a staging folder: one folder for each task whose files arrive from other nodes."""
+
+
+class Depth(Enum):
+    """Which files a check reads."""
+
+    QUICK = "those with another fingerprint"
+    SURE = "also those whose fingerprint has no ctime"
+    FULL = "all"
 
 
 class Findings(NamedTuple):
@@ -97,6 +107,8 @@ class StoredFile(LocalFile):
         self.status = os.fstat(descriptor)
         self.fingerprint = fingerprint_of(self.status)
         self.is_sure = self.fingerprint == entry.fingerprint
+        self.is_trusted = self.is_sure and _has_ctime(self.status)
+        """Whether its bytes are read without checking them."""
         self.has_its_time = is_unchanged(self.status, entry.size, entry.modified)
         self._changed = changed
         self._block = (-1, b"")
@@ -109,7 +121,7 @@ class StoredFile(LocalFile):
         number, at = divmod(offset, BLOCK_BYTES)
         if number != self._block[0]:
             data = super().pread(offset, length)
-            if self.is_sure and self.is_untouched():
+            if self.is_trusted and self.is_untouched():
                 return data
             if not (digest := self.entry.digests[number * DIGEST_BYTES :][:DIGEST_BYTES]):
                 if is_unchanged(os.fstat(self.descriptor), self.entry.size, self.entry.modified):
@@ -156,10 +168,12 @@ class StoredFiles:
         """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
         return await _read(self._look, manifest_id)
 
-    async def check(self, manifest_id: str, *, reread: bool = False, on_read: Callable[[int], object] = id) -> Findings:
-        """Check the files, and read those that need it; with `reread`, all. `on_read` gets the bytes of each step."""
-        files, faults, unsure = await self.look(manifest_id)
-        for number in files if reread else unsure:
+    async def check(
+        self, manifest_id: str, depth: Depth = Depth.QUICK, on_read: Callable[[int], object] = id
+    ) -> Findings:
+        """Check the files, and read those that need it. `on_read` gets the bytes of each step."""
+        files, faults, unsure = await _read(self._look, manifest_id, depth)
+        for number in files if depth is Depth.FULL else unsure:
             faults.pop(number, None)
             try:
                 await self._compare(manifest_id, number, on_read)
@@ -167,12 +181,14 @@ class StoredFiles:
                 raise
             except AriaClusterError as fault:
                 faults[number] = fault
-        return Findings(files, faults, [])
+        was_read = unsure or depth is Depth.FULL
+        return Findings(await _read(self._manifests.files_of, manifest_id) if was_read else files, faults, [])
 
     async def open(self, manifest_id: str, number: int) -> StoredFile:
         """Open a file that is intact as far as it is read. The caller closes it."""
         file = await _read(self.open_now, manifest_id, number)
-        if file.is_sure or (file.has_its_time and file.entry.size > CHECKED_AT_ONCE_BYTES):
+        limit = BLOCK_BYTES if file.is_sure else CHECKED_AT_ONCE_BYTES
+        if file.is_trusted or (file.has_its_time and file.entry.size > limit):
             return file
         file.close()
         with suppress(NotReady):
@@ -183,7 +199,9 @@ class StoredFiles:
         """Like `open`, but blocking, and any comparison is left to the reading."""
         if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
             raise self.unknown()
-        return self._open(replace(entry, mismatch="") if reread else entry)
+        return self._open(
+            entry, lambda: self._manifests.note(manifest_id, number, entry, fingerprint=""), reread=reread
+        )
 
     async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:
         """Return the first bytes of a range, at least one. If the file `is_suspect`, its fingerprint proves nothing."""
@@ -192,12 +210,8 @@ class StoredFiles:
             with closing(self.open_now(manifest_id, number)) as file:
                 if offset + length > file.entry.size:
                     raise InvalidInput("peer.range", most=length, field="length")
-                file.is_sure &= not is_suspect
-                try:
-                    return file.pread(offset, length)
-                except Conflict:
-                    self._manifests.note(manifest_id, number, replace(file.entry, fingerprint=""))
-                    raise
+                file.is_trusted &= not is_suspect
+                return file.pread(offset, length)
 
         return await _read(read)
 
@@ -216,29 +230,35 @@ class StoredFiles:
 
         return LocalFile(await _read(open_file))
 
-    def _look(self, manifest_id: str) -> Findings:
+    def _look(self, manifest_id: str, depth: Depth = Depth.QUICK) -> Findings:
         findings, opened = Findings(self._manifests.files_of(manifest_id), {}, []), None
         for number, entry in findings.files.items():
             folder = entry.path.rpartition("/")[0]
             with suppress(OSError, ValueError):  # one system call is enough in a folder that is known not to lead out
+                status = os.lstat(self._root / entry.path) if folder == opened and entry.claim else None
                 if (
-                    folder == opened
-                    and entry.claim
-                    and fingerprint_of(os.lstat(self._root / entry.path)) == entry.fingerprint
+                    status
+                    and fingerprint_of(status) == entry.fingerprint
+                    and (depth is Depth.QUICK or _has_ctime(status))
                 ):
                     continue
             try:
                 with closing(self._open(entry)) as file:
                     opened = folder
-                    if not file.is_sure:
+                    if not (file.is_sure if depth is Depth.QUICK else file.is_trusted):
                         findings.unsure.append(number)
             except AriaClusterError as fault:
                 findings.faults[number] = fault
         return findings
 
-    def _open(self, entry: ManifestFile) -> StoredFile:
+    def _open(
+        self, entry: ManifestFile, on_changed: Callable[[], None] = lambda: None, *, reread: bool = False
+    ) -> StoredFile:
+        """`on_changed` is called if reading finds a change. `reread`: ignore that the file was found changed before."""
+
         def changed() -> Conflict:
-            return Conflict("file_error.changed", name=entry.path, node=self._node_name)
+            on_changed()
+            return self._changed(entry)
 
         fault: AriaClusterError = NotFound("file_error.missing", name=entry.path, node=self._node_name)
         try:
@@ -246,14 +266,17 @@ class StoredFiles:
                 if entry.claim:
                     file = StoredFile(open_regular(self._root, entry.path), entry, changed)
                     may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.has_its_time)
-                    if file.is_sure or (may_be_intact and file.fingerprint != entry.mismatch):
+                    if file.is_sure or (may_be_intact and (reread or file.fingerprint != entry.mismatch)):
                         return file
                     file.close()
-                    fault = changed()
+                    fault = self._changed(entry)
             self._folder.check_disk(entry.path.rpartition("/")[0], may_be_new=False)
         except OSError as error:
             raise Unavailable("storage.unreadable", path=self._root / entry.path, error=error.strerror) from None
         raise fault
+
+    def _changed(self, entry: ManifestFile) -> Conflict:
+        return Conflict("file_error.changed", name=entry.path, node=self._node_name)
 
     async def _compare(self, manifest_id: str, number: int, on_read: Callable[[int], object] = id) -> None:
         """Compare the file with the digests that it has, and note the result. `NotReady` if it changes meanwhile."""
@@ -271,11 +294,12 @@ class StoredFiles:
                 is_same, is_doubted = await self._has_checksum(file), False
             if not await _read(file.is_untouched):
                 raise NotReady("file_error.changing", name=entry.path)
-        intact = replace(entry, fingerprint=file.fingerprint, is_doubted=is_doubted)
-        found = intact if is_same else replace(entry, fingerprint="", mismatch=file.fingerprint)
-        await _read(self._manifests.note, manifest_id, number, found)
+        found: dict[str, Any] = {"fingerprint": file.fingerprint, "mismatch": "", "is_doubted": is_doubted}
         if not is_same:
-            raise Conflict("file_error.changed", name=entry.path, node=self._node_name)
+            found = {"fingerprint": "", "mismatch": file.fingerprint}
+        await _read(lambda: self._manifests.note(manifest_id, number, entry, **found))
+        if not is_same:
+            raise self._changed(entry)
 
     async def _has_checksum(self, file: StoredFile) -> bool:
         algorithm, _, expected = file.entry.checksum.replace("-", "").partition("=")
@@ -318,20 +342,21 @@ class StoredFiles:
             more = block_digests(file.descriptor, entry.size, known, BLOCKS_PER_STEP) if file.is_sure else b""
             if not (more and file.is_untouched()):
                 return None
-        entry = replace(entry, digests=entry.digests + more)
-        self._manifests.note(manifest_id, number, entry)
-        return entry
+        self._manifests.note(manifest_id, number, entry, digests=entry.digests + more)
+        return replace(entry, digests=entry.digests + more)
 
     @contextmanager
     def unlinking(self, manifest_id: str) -> Iterator[None]:
         """Keep the fingerprints valid while other hard links to the files are removed, which changes their ctime. Blocking."""
-        files, faults, unsure = self._look(manifest_id)
-        yield
-        with self._manifests.current():
+        with self._manifests.current():  # no other check may see the new fingerprints before they are noted
+            files, faults, unsure = self._look(manifest_id)
+            yield
             for number in files.keys() - faults.keys() - set(unsure):
                 with suppress(AriaClusterError), closing(self.open_now(manifest_id, number)) as file:
                     if file.has_its_time:
-                        self._manifests.note(manifest_id, number, replace(file.entry, fingerprint=file.fingerprint))
+                        self._manifests.note(manifest_id, number, file.entry, fingerprint=file.fingerprint)
+            with suppress(OSError):  # other nodes of this folder may need them, too
+                self._manifests.save_digests(manifest_id)
 
     # -- delete ---------------------------------------------------------------------------------------------------
 
@@ -440,6 +465,18 @@ class StoredFiles:
         )
         return list(filter(TASK_ID.fullmatch, found))
 
+    async def discard_abandoned(self, members: Container[str], removed: Container[str]) -> None:
+        """Delete the unfinished files of `removed` tasks that nodes which are no `members` have left here."""
+
+        def discard() -> None:
+            for own in self._folder.stagings():
+                for node in (path for path in own.parent.glob("*") if path.name not in members and path != own):
+                    for path in (*node.glob("*"), *node.glob(f"{_INCOMING}/*")) if TASK_ID.fullmatch(node.name) else ():
+                        if path.name in removed and not (node.is_symlink() or path.parent.is_symlink()):
+                            remove(path)
+
+        await in_thread("storage.cannot_delete", discard)
+
     async def discard_incoming(self, task_id: str) -> None:
         """Delete what has arrived of the task's files and is not published."""
 
@@ -453,6 +490,11 @@ class StoredFiles:
                     remove(folder)
 
         await in_thread("storage.cannot_delete", discard)
+
+
+def _has_ctime(status: os.stat_result) -> bool:
+    """Disks without one report the modification time. Elsewhere, the rename that publishes a file nearly always comes later."""
+    return status.st_ctime_ns != status.st_mtime_ns
 
 
 def _has_digests(file: StoredFile, first: int, digests: bytes) -> bool:

@@ -9,7 +9,7 @@ import hashlib
 import os
 from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AsyncExitStack
 from itertools import islice
 from pathlib import Path
 
@@ -34,6 +34,9 @@ MAX_MISMATCHES = 3
 
 MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
 """Limits of a listing, and of each of its files."""
+
+SLOW_S = 1.0
+"""A transfer that waits this long for a piece leaves its slot to another one, and goes on without."""
 
 FOLLOW_S = 0.2
 """Seconds until a running download is asked again how far it is."""
@@ -92,7 +95,8 @@ class _Arriving:
 
 
 class Transfer:
-    """Fetches the files of `source` into `incoming`. It holds one of the `slots` only while there are bytes to fetch.
+    """Fetches the files of `source` into `incoming`. It holds one of the `slots` only while it fills the link:
+    not for a few bytes, nor while it waits for a download, a speed limit or a slow node.
 
     `total` and `completed` are its progress in bytes.
     """
@@ -103,14 +107,14 @@ class Transfer:
         incoming: Incoming,
         *,
         throttles: Sequence[Throttle] = (),
-        slots: AbstractAsyncContextManager[object] | None = None,
+        slots: asyncio.Semaphore | None = None,
     ) -> None:
         self.total = self.completed = 0
         self.is_active = False
         self._source = source
         self._incoming = incoming
         self._throttles = throttles
-        self._slots = slots or nullcontext()
+        self._slots = slots
         self._files: dict[int, _Arriving] = {}
         self._written = asyncio.Condition()
         self._received: deque[tuple[float, int]] = deque()
@@ -134,9 +138,11 @@ class Transfer:
                 await self._prepare(listing, numbers)
             try:
                 if listing.is_complete or (listing.files and any(one.missing_bytes for one in self._files.values())):
-                    async with self._slots:
+                    async with AsyncExitStack() as slot:
+                        if self._slots and sum(one.missing_bytes for one in self._files.values()) > BLOCK_BYTES:
+                            await slot.enter_async_context(self._slots)
                         self.is_active = True
-                        await self._fetch(listing.is_complete)
+                        await self._fetch(listing.is_complete, slot)
                 else:
                     await asyncio.sleep(FOLLOW_S)
             except Mismatch as mismatch:
@@ -174,7 +180,7 @@ class Transfer:
         async with self._written:
             self._written.notify_all()
 
-    async def _fetch(self, is_complete: bool) -> None:
+    async def _fetch(self, is_complete: bool, slot: AsyncExitStack) -> None:
         pieces = ((number, *piece) for number, file in self._files.items() for piece in file.missing())
         flight: deque[tuple[int, int, asyncio.Task[bytes]]] = deque()
         try:
@@ -184,6 +190,8 @@ class Transfer:
                 if not flight:
                     break
                 number, offset, reading = flight[0]
+                if not reading.done() and not (await asyncio.wait([reading], timeout=SLOW_S))[0]:
+                    await slot.aclose()
                 await self._incoming.write(number, offset, data := await reading)
                 flight.popleft()
                 self._files[number].length = offset + len(data)

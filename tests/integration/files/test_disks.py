@@ -21,6 +21,10 @@ from tests.integration.files.steps import (
     add_metalink,
     ask,
     completed,
+    copy,
+    download,
+    edit,
+    gone,
     mounted,
     read,
     run,
@@ -219,3 +223,41 @@ async def test_empty_files_and_accented_names_arrive_with_the_umask_of_the_recei
     assert user_files(b.downloads / "umask") == files | {"empty": b""}
     modes = {(path.is_dir(), path.stat().st_mode & 0o777) for path in (b.downloads / "umask").rglob("*")}
     assert modes == {(True, 0o750), (False, 0o640)}
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_edit_that_keeps_the_time_is_noticed_on_every_disk(cluster: Cluster, web: Origin, place: str) -> None:
+    """exFAT has no ctime."""
+    a, node, dir = (
+        cluster.nodes[0],
+        cluster.node(PLACES[place][0]),
+        f"{PLACES[place][1]}/edited {place}".removeprefix("./"),
+    )
+    url = web.put(f"/{place}/song".replace(" ", "-"), good := random.randbytes(50_000))
+    task = await download(a, url, dir=dir)
+    await copy(task, a, node)
+    edited = edit(node.downloads / dir / "song", keep_time=True)
+    await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": node.name})
+    await gone(a.downloads / dir / "song")
+    assert user_files(node.downloads / dir) == {"song": edited, "song.1": good}
+    edited_too = edit(node.downloads / dir / "song.1", keep_time=True)
+    assert (await read(node, f"/tasks/{task['id']}/files/1"))[0] == 409
+    assert user_files(node.downloads / dir) == {"song": edited, "song.1": edited_too}
+
+
+@pytest.mark.parametrize(("first", "second"), [("exfat/Films", "exfat/films"), ("films", "movies")])
+async def test_path_has_one_owner_however_it_is_spelled(cluster: Cluster, web: Origin, first: str, second: str) -> None:
+    node, url = cluster.node("node2"), web.url("/bytes/1000/film", modified=formatdate(1_600_000_000, usegmt=True))
+    fields: Any = {"options": {"remote-time": "true"}, "force": True}
+    old, other = (
+        await download(node, url, dir=first, **fields),
+        await download(node, url, dir=first, out="other", **fields),
+    )
+    if not (node.downloads / second).exists():
+        (node.downloads / second).symlink_to(first)
+    (node.downloads / first / "film").unlink()
+    await download(node, url, dir=second, **fields)
+    for task in (old, other):
+        await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
+    await gone(node.downloads / first / "other")
+    assert list(user_files(node.downloads / first)) == ["film"]

@@ -11,6 +11,7 @@ import pytest
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.storage.stored_files import Depth
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from tests.support.fakes.download_storage import MemorySource
 from tests.support.single_calls import discard, publish
@@ -97,7 +98,7 @@ async def receive(
 
 async def faults(folders: LocalDownloadStorage, manifest: str, *, reread: bool = False) -> dict[int, type[Exception]]:
     """Check a manifest that the folder knows, and return the errors by file number."""
-    findings = await folders.files.check(manifest, reread=reread)
+    findings = await folders.files.check(manifest, Depth.FULL if reread else Depth.QUICK)
     assert findings.files
     return {number: type(fault) for number, fault in findings.faults.items()}
 
