@@ -443,9 +443,10 @@ class CopyKeeper:
     async def _remove(self, task_ids: list[str]) -> None:
         """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
         another cluster may share the folder."""
-        heads = await self._files.from_manifests(lambda manifests: list(map(manifests.heads_of, task_ids)))
+        heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
         incoming, done = set(await self._files.incoming_tasks()), {}
-        for task_id, manifests in zip(task_ids, heads, strict=True):
+        for task_id in task_ids:
+            manifests = [head for head in heads if head.task == task_id]
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
             try:
                 if task_id in incoming:

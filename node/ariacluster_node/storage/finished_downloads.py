@@ -1,6 +1,5 @@
 """Turn complete downloads into published files: sync them, hash small ones, and copy them if their `dir` is on another disk."""
 
-import hashlib
 import os
 import secrets
 import stat
@@ -20,7 +19,7 @@ from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
 from ariacluster_node.storage.partial_downloads import finished_files
 from ariacluster_node.storage.publisher import Publisher, attempt
 from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, whole_file
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
 
 log = structlog.get_logger()
 
@@ -72,9 +71,12 @@ class FinishedDownloads:
 
     def receipt_of(self, task_id: str) -> Manifest | None:
         """Return the manifest that was made from the task's staging folder, whether that still exists or not."""
-        node = self._folder.staging.name
-        own = (head for head in self._manifests.heads_of(task_id) if head.downloader == node)
-        return next((self._manifests.get(head.id) for head in own), None)
+        return self.receipts_of([task_id]).get(task_id)
+
+    def receipts_of(self, task_ids: Sequence[str]) -> dict[str, Manifest]:
+        """The same for many tasks, by id."""
+        own = [head for head in self._manifests.heads_of(*task_ids) if head.downloader == self._folder.staging.name]
+        return {head.task: manifest for head in own if (manifest := self._manifests.get(head.id))}
 
     def has_lost_data(self, task_id: str) -> bool:
         return self._syncs.get(task_id, _Sync()).has_failed
@@ -83,6 +85,9 @@ class FinishedDownloads:
         """Forget everything about the task's data, because it changes."""
         self._syncs.pop(task_id, None)
         self._copied.pop(task_id, None)
+
+    def remove_mark(self, task_id: str) -> None:
+        """Let the download count as incomplete."""
         with suppress(FileNotFoundError, NotADirectoryError):
             os.unlink(self._folder.of_task(task_id) / _COMPLETE)
 
@@ -131,9 +136,8 @@ class FinishedDownloads:
 
     def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         """Publish a batch. Raises `OSError` and `Unavailable` if all fail."""
-        with self._manifests.current():
-            known = {request.task_id: self.receipt_of(request.task_id) for request in requests}
-        new = [request for request in requests if known[request.task_id] is None]
+        known = self.receipts_of([request.task_id for request in requests])
+        new = [request for request in requests if request.task_id not in known]
 
         def describe(some: Sequence[PublishRequest]) -> dict[str, tuple[Manifest, list[StagedFile]] | Unavailable]:
             return {request.task_id: attempt("storage.cannot_write", self._describe, request) for request in some}
@@ -142,7 +146,7 @@ class FinishedDownloads:
         parts = [new[start::_SYNC_THREADS] for start in range(min(_SYNC_THREADS, len(new)))]
         described = (_SYNC_POOL.map if len(parts) > 1 else map)(describe, parts)
         found = {task_id: one for part in described for task_id, one in part.items()}
-        results: dict[str, Manifest | Unavailable] = {task_id: one for task_id, one in known.items() if one}
+        results: dict[str, Manifest | Unavailable] = dict(known)
         reserved: set[str] = set()
         for request in new:
             if isinstance(one := found[request.task_id], Unavailable):
@@ -172,10 +176,7 @@ class FinishedDownloads:
         if copied := self._copied.get(request.task_id):
             digests = [file.digests for file in copied[1].files]
         elif sum(sizes) <= BLOCK_BYTES:  # this takes less time than the fsync
-            digests = [
-                hashlib.sha256((data / f.path).read_bytes()).digest() if n else b""
-                for f, n in zip(staged, sizes, strict=True)
-            ]
+            digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
         names, checksum = [file.name for file in staged], (request.checksum or "") if len(staged) == 1 else ""
         if request.name and len(names) == 1 and "/" not in names[0]:
             names = [request.name]
@@ -258,6 +259,14 @@ class FinishedDownloads:
             raise
         state.is_done = True
         return state
+
+
+def _digest_of(path: Path, size: int) -> bytes:
+    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        return block_digests(descriptor, size, 0, 1)
+    finally:
+        os.close(descriptor)
 
 
 def _size_of(path: Path) -> int:

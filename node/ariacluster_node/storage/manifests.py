@@ -29,6 +29,8 @@ log = structlog.get_logger()
 
 _SUFFIX = ".jsonl"
 
+_READ_BYTES = 1 << 20
+
 MIN_JOURNAL_BYTES = 1 << 20
 """A journal is rewritten when its obsolete lines take this much more than twice the space of the others."""
 
@@ -123,7 +125,7 @@ class Manifests:
         self._lock = threading.RLock()
         self._is_current = False
         self._connection: sqlite3.Connection | None = None
-        self._marker = ""
+        self._marker = self._journal = ""
         self._stamp = self._max_bytes = 0
 
     @contextmanager
@@ -161,9 +163,12 @@ class Manifests:
             is_known = self._query("SELECT 1 FROM manifests WHERE id = ? AND task != ''", manifest_id)
             return self._load(manifest_id) if is_known else None
 
-    def heads_of(self, task_id: str) -> list[Manifest]:
-        """Return the task's manifests without their files. It has several if several attempts have published files here."""
-        return [_decode_head(data) for (data,) in self._query("SELECT data FROM manifests WHERE task = ?", task_id)]
+    def heads_of(self, *task_ids: str) -> list[Manifest]:
+        """Return the manifests of these tasks without their files. A task has several if several attempts have published."""
+        rows = self._query(
+            "SELECT data FROM manifests WHERE task IN (SELECT value FROM json_each(?))", _as_json(task_ids)
+        )
+        return [_decode_head(data) for (data,) in rows]
 
     def tasks(self) -> list[tuple[str, str]]:
         """Return the task and the id of every manifest."""
@@ -197,24 +202,19 @@ class Manifests:
                 self.save([self._load(manifest_id)])
 
     def save(self, manifests: Sequence[Manifest]) -> None:
-        """Write the manifests durably, with one fsync."""
+        """Write the manifests durably, with one fsync. The next query adds them to the index, like those of other nodes."""
         if not manifests:
             return
-        with self.current():
-            own = self._query("SELECT max(name) FROM journals WHERE name GLOB ?", f"{self._node}.*")[0][0]
-            stamped = [replace(manifest, stamp=self.next_stamp()) for manifest in manifests]
-            size = self._append(own or self._new_name(), stamped)
-            self._read_journals()
+        with self._lock:
+            if self._folder.require_marker() != self._marker or not self._journal:
+                own = self._query("SELECT max(name) FROM journals WHERE name GLOB ?", f"{self._node}.*")
+                self._journal = own[0][0] or self._new_name()
+            size = self._append(self._journal, [replace(manifest, stamp=self.next_stamp()) for manifest in manifests])
+            if self._is_current:
+                self._read_journals()
             if size > self._max_bytes:
-                # A forgotten manifest would come back from another node's journal, or stay in its index.
-                others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
-                is_shared = bool(others) or self._folder.has_other_nodes()
-                query = "SELECT id, bytes FROM manifests WHERE writer = ? AND (task != '' OR ?)"
-                live = dict(self._query(query, self._node, is_shared))
-                self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES
-                if size > self._max_bytes:
-                    with suppress(OSError):  # the disk may be full, and the old journal is as good
-                        self._compact(live)
+                with suppress(OSError), self.current():  # the disk may be full, and the old journal is as good
+                    self._compact(size)
 
     def forget(self, manifest_ids: Iterable[str]) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
@@ -244,7 +244,7 @@ class Manifests:
     def _connect(self) -> sqlite3.Connection:
         if (marker := self._folder.require_marker()) != self._marker:
             self.close()
-            self._marker, self._max_bytes = marker, 0
+            self._marker, self._journal, self._max_bytes = marker, "", 0
         if self._connection is None:
             connection = self._connection = sqlite3.connect(self._index, check_same_thread=False)
             try:
@@ -286,32 +286,38 @@ class Manifests:
                 if size == offset and name in offsets:
                     continue
                 offset = journal.seek(offset if offset <= size else 0)  # it may have been restored from a backup
-                for line in journal:
-                    if line.endswith(b"\n"):
-                        offset += len(line)
-                        self._apply(line, name.partition(".")[0])
+                while lines := [line for line in journal.readlines(_READ_BYTES) if line.endswith(b"\n")]:
+                    offset = journal.seek(offset + sum(map(len, lines)))
+                    self._apply(lines, name.partition(".")[0])
                 self._query("REPLACE INTO journals VALUES (?, ?)", name, offset)
 
-    def _apply(self, line: bytes, writer: str) -> None:
-        try:
-            manifest = _decode_line(line)
-        except (ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash
-            return
-        is_valid = all(0 <= n < 1 << 63 for n in (manifest.stamp, *(file.claim for file in manifest.files)))
-        known = self._query("SELECT stamp FROM manifests WHERE id = ?", manifest.id)
-        if not is_valid or (known and known[0][0] >= manifest.stamp):
-            return
-        self._stamp = max(self._stamp, manifest.stamp)
-        is_hashed = bool(manifest.moves) or all(file.is_hashed for file in manifest.files)
-        values = manifest.task, manifest.stamp, writer, len(line), is_hashed, _encode(replace(manifest, files=()))
-        assert self._connection is not None
-        self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
-        self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
-        rows = (
-            (manifest.id, n, manifest.place_of(file), file.claim, _encode(file))
-            for n, file in enumerate(manifest.files, 1)
+    def _apply(self, lines: list[bytes], writer: str) -> None:
+        """Index the latest version of each manifest. Every statement lets go of Python's global lock, so they are few."""
+        latest: dict[str, tuple[Manifest, int]] = {}
+        for line in lines:
+            with suppress(ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash
+                manifest = _decode_line(line)
+                is_valid = all(0 <= n < 1 << 63 for n in (manifest.stamp, *(file.claim for file in manifest.files)))
+                if is_valid and manifest.stamp >= latest.get(manifest.id, (manifest,))[0].stamp:
+                    latest[manifest.id] = manifest, len(line)
+        known = dict(
+            self._query(
+                "SELECT id, stamp FROM manifests WHERE id IN (SELECT value FROM json_each(?))", _as_json(latest)
+            )
         )
-        self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
+        assert self._connection is not None
+        for manifest, length in (one for one in latest.values() if one[0].stamp > known.get(one[0].id, -1)):
+            self._stamp = max(self._stamp, manifest.stamp)
+            is_hashed = bool(manifest.moves) or all(file.is_hashed for file in manifest.files)
+            values = manifest.task, manifest.stamp, writer, length, is_hashed, _encode(replace(manifest, files=()))
+            self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
+            if manifest.id in known:
+                self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
+            rows = (
+                (manifest.id, n, manifest.place_of(one), one.claim, _encode(one))
+                for n, one in enumerate(manifest.files, 1)
+            )
+            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
 
     def _new_name(self) -> str:
         return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"
@@ -329,13 +335,26 @@ class Manifests:
                 sync_path(self._journals)
             return journal.tell()
 
-    def _compact(self, live: Iterable[str]) -> None:
+    def _compact(self, size: int) -> None:
+        """Rewrite this node's journal of `size` bytes, if most of it is obsolete."""
+        # A forgotten manifest would come back from another node's journal, or stay in its index.
+        others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
+        query = "SELECT id, bytes FROM manifests WHERE writer = ? AND (task != '' OR ?)"
+        live = dict(self._query(query, self._node, bool(others) or self._folder.has_other_nodes()))
+        self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES
+        if size <= self._max_bytes:
+            return
+        self._journal = ""
         self._append(self._new_name(), map(self._load, live))
         for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
             (self._journals / old).unlink(missing_ok=True)
         # Those that still count are read again from the new journal.
         self._query("DELETE FROM manifests WHERE task = '' AND writer = ?", self._node)
         self._read_journals()
+
+
+def _as_json(ids: Iterable[str]) -> str:
+    return msgspec.json.encode(list(ids)).decode()
 
 
 def without_claims(manifest: Manifest, numbers: set[int]) -> Manifest:

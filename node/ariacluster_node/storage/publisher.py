@@ -5,13 +5,14 @@ is put together beside the staged files, and appears with all of them at once.
 """
 
 import errno
+import functools
 import itertools
 import os
 import stat
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -39,6 +40,7 @@ class Publisher:
         self._root = folder.root
         self._folder = folder
         self._manifests = manifests
+        self._ignores_case = functools.cache(lambda disk: os.path.exists(disk + STAGING.upper()))
 
     def plan(self, manifest: Manifest, staged: Mapping[int, Path], scratch: Path, reserved: set[str]) -> Manifest:
         """Return the manifest with paths and renames for the `staged` files, by number. One that has paths already gets these
@@ -80,7 +82,7 @@ class Publisher:
             moves=tuple(moves),
             stamp=0,
             real_dir=None if real == dir else "" if real == "." else real,
-            ignores_case=os.path.exists(STAGING.upper().join(os.fspath(scratch).rsplit(STAGING, 1))),
+            ignores_case=self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0]),
         )
 
     def publish_all(self, planned: Sequence[Manifest]) -> list[Manifest | Unavailable]:
@@ -89,7 +91,8 @@ class Publisher:
         with as_unavailable("storage.cannot_write"):
             self._manifests.save(planned)  # also for a later try: its fsync may have failed
             changed: set[Path] = set()
-            results = [attempt("storage.cannot_publish", self._run, manifest, changed) for manifest in planned]
+            prepare = functools.cache(functools.partial(self._prepare, changed))  # most go to the same folder
+            results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
             for folder in changed:
                 with suppress(FileNotFoundError):  # somebody has taken it away already
                     sync_path(folder)
@@ -112,26 +115,33 @@ class Publisher:
         else:
             self._manifests.forget([manifest.id])
 
-    def _run(self, manifest: Manifest, changed: set[Path]) -> Manifest:
-        """Return the finished manifest, and add the folders that must be synced to `changed`."""
-        self._folder.check_disk(manifest.dir)
+    def _prepare(self, changed: set[Path], dir: str) -> "_Permissions | None":
+        """Create a destination, and return what its files inherit. Add the folders that must be synced to `changed`."""
+        self._folder.check_disk(dir)
+        made = missing_folders(self._root, dir)  # a symlink may have appeared
+        for path in made:
+            (self._root / path).mkdir(exist_ok=True)
+        changed.update(self._root / path for path in (dir, *(one.rpartition("/")[0] for one in made)))
+        return _Permissions.of(self._root / dir, self._root)
+
+    def _run(self, manifest: Manifest, prepare: Callable[[str], "_Permissions | None"]) -> Manifest:
+        """Return the finished manifest."""
+        if manifest.stamp:  # its staged files may seem to be gone, because their disk is
+            self._folder.check_disk(manifest.dir)
         files, moves = list(manifest.files), list(manifest.moves)
         try:
             for index, move in enumerate(moves):
                 is_retry, is_pending = bool(manifest.stamp), self._is_pending(move)
                 if not (is_retry or is_pending):
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), min(move.staged.values()))
-                parent = _checked(move.target).rpartition("/")[0]
-                made = missing_folders(self._root, parent)  # a symlink may have appeared
-                changed.update(self._root / path for path in (parent, *(one.rpartition("/")[0] for one in made)))
+                permissions = prepare(_checked(move.target).rpartition("/")[0])
                 if is_retry and self._has_appeared(move):  # it gets no fingerprint: a user may have edited it since
                     if is_pending:
                         self._staged(min(move.staged.values())).unlink()
                     continue
-                for path in made:
-                    (self._root / path).mkdir(exist_ok=True)
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
-                _inherit_permissions(source, self._root / parent, self._root)
+                if permissions:
+                    permissions.apply(source)
                 while not _move(source, self._root / moves[index].target, reserved=is_retry):
                     is_retry, taken, target = False, moves[index].target, self._free_path(move.target, set())
                     for number in move.staged:
@@ -262,23 +272,33 @@ def _checked(path: str) -> str:
     return path
 
 
-def _inherit_permissions(source: Path, destination: Path, root: Path) -> None:
-    """Give a file or a tree the group and the ACL that it would have got in `destination`, as far as this user may."""
-    status, acl = destination.stat(), None
-    setgid = status.st_mode & stat.S_ISGID
-    with suppress(OSError, AttributeError):  # only Linux has this function
-        acl = os.getxattr(destination, _DEFAULT_ACL)
-    if not (setgid or acl or root.stat().st_mode & stat.S_ISGID):
-        return
-    paths: Iterable[Path] = (source, *source.rglob("*")) if source.is_dir() else (source,)
-    for path in paths:
-        with suppress(OSError):
-            os.chown(path, -1, status.st_gid if setgid else os.getegid())
-        with suppress(OSError):
-            for name in ((_ACL, _DEFAULT_ACL) if path.is_dir() else (_ACL,)) if acl else ():
-                os.setxattr(path, name, acl or b"")
-            mode = path.stat().st_mode
-            path.chmod(mode & 0o777 | setgid if stat.S_ISDIR(mode) else mode & 0o666)
+class _Permissions(NamedTuple):
+    """What a file gets if it is created in a folder. `setgid`: the bit that its folders get."""
+
+    group: int
+    setgid: int
+    acl: bytes
+
+    @classmethod
+    def of(cls, destination: Path, root: Path) -> "_Permissions | None":
+        """Return None if the staged files have these already."""
+        status, acl = destination.stat(), b""
+        setgid = status.st_mode & stat.S_ISGID
+        with suppress(OSError, AttributeError):  # only Linux has this function
+            acl = os.getxattr(destination, _DEFAULT_ACL)
+        is_special = setgid or acl or root.stat().st_mode & stat.S_ISGID
+        return cls(status.st_gid if setgid else os.getegid(), setgid, acl) if is_special else None
+
+    def apply(self, source: Path) -> None:
+        """Give them to a file or a tree, as far as this user may."""
+        for path in (source, *source.rglob("*")) if source.is_dir() else (source,):
+            with suppress(OSError):
+                os.chown(path, -1, self.group)
+            with suppress(OSError):
+                for name in ((_ACL, _DEFAULT_ACL) if path.is_dir() else (_ACL,)) if self.acl else ():
+                    os.setxattr(path, name, self.acl)
+                mode = path.stat().st_mode
+                path.chmod(mode & 0o777 | self.setgid if stat.S_ISDIR(mode) else mode & 0o666)
 
 
 def _move(source: Path, target: Path, *, reserved: bool) -> bool:

@@ -31,7 +31,6 @@ _ARRIVING = "arriving"
 """Beside the data folder: the files from another node, until they are complete."""
 
 T = TypeVar("T")
-W = TypeVar("W", OpenRequest, str)
 
 
 class TaskLocks:
@@ -81,7 +80,12 @@ class LocalDownloadStorage:
         return folder
 
     async def open_all(self, requests: Sequence[OpenRequest]) -> list[Path | Unavailable]:
-        return await self._for_each(requests, [one.task_id for one in requests], "storage.cannot_prepare", self._open)
+        def open_all() -> list[Path | Unavailable]:
+            published = self._finished.receipts_of(task_ids)
+            return [attempt("storage.cannot_prepare", self._open, one, one.task_id in published) for one in requests]
+
+        task_ids = [request.task_id for request in requests]
+        return await self._batch(task_ids, "storage.cannot_prepare", open_all)
 
     async def partial_source(self, task_id: str) -> Source | None:
         def describe() -> Source | None:
@@ -126,10 +130,8 @@ class LocalDownloadStorage:
             except AriaClusterError as error:
                 results[request.task_id] = Unavailable(error.message)
         ready = [request for request in requests if request.task_id not in results]
-        try:
-            published = await in_thread("storage.cannot_publish", self._publish_all, ready) if ready else []
-        except Unavailable as error:
-            published = [error for _ in ready]
+        task_ids = [request.task_id for request in ready]
+        published = await self._batch(task_ids, "storage.cannot_publish", lambda: self._finished.publish_all(ready))
         results |= {request.task_id: result for request, result in zip(ready, published, strict=True)}
         return [results[request.task_id] for request in requests]
 
@@ -140,7 +142,11 @@ class LocalDownloadStorage:
         )
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
-        return await self._for_each(task_ids, task_ids, "storage.cannot_delete", self._discard)
+        def discard_all() -> list[Unavailable | None]:
+            self._folder.has_staging()  # refuses while the disk is not mounted
+            return [attempt("storage.cannot_delete", self._discard, task_id) for task_id in task_ids]
+
+        return await self._batch(task_ids, "storage.cannot_delete", discard_all)
 
     async def problem(self) -> str:
         return await asyncio.to_thread(self._folder.problem)
@@ -152,21 +158,19 @@ class LocalDownloadStorage:
         except (OSError, Unavailable):
             return False
 
-    async def _for_each(
-        self, jobs: Sequence[W], task_ids: Sequence[str], error_code: str, do: Callable[[W, bool], T]
+    async def _batch(
+        self, task_ids: Sequence[str], error_code: str, work: Callable[[], list[T | Unavailable]]
     ) -> list[T | Unavailable]:
-        """Run the function for each item in one thread. It also gets whether the task may have a receipt."""
+        """Return the result for each task, or the error of the whole batch. It runs in one thread, under their locks."""
 
-        def run_batch() -> list[T | Unavailable]:
+        def run() -> list[T | Unavailable]:
             with self._task_locks.of(task_ids):
-                with self._manifests.current():  # refuses while the disk is not mounted
-                    known = [bool(self._manifests.heads_of(task_id)) for task_id in task_ids]
-                return [attempt(error_code, do, *one) for one in zip(jobs, known, strict=True)]
+                return work()
 
         try:
-            return await in_thread(error_code, run_batch)
+            return await in_thread(error_code, run) if task_ids else []
         except Unavailable as error:
-            return [error for _ in jobs]
+            return [error for _ in task_ids]
 
     def _places_of(self, dirs: Collection[str]) -> dict[str, str | Unavailable]:
         return {dir: attempt("storage.cannot_read", self._folder.check_disk, dir) for dir in dirs}
@@ -188,8 +192,8 @@ class LocalDownloadStorage:
         task_id, folder = request.task_id, self._folder.of_task(request.task_id)
         data = folder / DATA
         # The receipt would apply to the new download after a crash.
-        if has_receipt and self._finished.receipt_of(task_id):
-            self._discard(task_id, has_receipt)
+        if has_receipt:
+            self._discard(task_id)
             if receipt := self._finished.receipt_of(task_id):
                 self._publisher.abandon(receipt)
         try:
@@ -197,11 +201,12 @@ class LocalDownloadStorage:
         except FileExistsError:
             self._folder.data_of(task_id)  # rejects symlinks
             if request.discard_existing or self._finished.has_lost_data(task_id):
-                self._discard(task_id, has_receipt=False)
+                self._discard(task_id)
             remove(folder / _ARRIVING)  # left by an unfinished transfer
             for path in (folder, data):  # not the parents: their disk may have been unmounted
                 path.mkdir(exist_ok=True)
             _remove_unresumable_files(data)
+            self._finished.remove_mark(task_id)
         else:
             os.mkdir(data)
         self._finished.forget(task_id)
@@ -213,11 +218,7 @@ class LocalDownloadStorage:
             raise Unavailable("storage.no_files", id=task_id, folder=self.root)
         return data
 
-    def _publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        with self._task_locks.of([request.task_id for request in requests]):
-            return self._finished.publish_all(requests)
-
-    def _discard(self, task_id: str, has_receipt: bool) -> None:
+    def _discard(self, task_id: str) -> None:
         folder = self._folder.of_task(task_id)
         if folder.is_symlink():
             folder.unlink()
@@ -225,9 +226,13 @@ class LocalDownloadStorage:
         self._finished.forget(task_id)
         if _remove_if_empty(folder, folder / DATA):
             return
-        receipt = self._finished.receipt_of(task_id) if has_receipt else None
+        self._finished.remove_mark(task_id)
+        try:
+            receipt = self._finished.receipt_of(task_id)
+        except OSError:  # freeing space must not need any
+            receipt = None
         if receipt and receipt.moves:
-            with suppress(OSError):  # freeing space must not need any; the files count as missing either way
+            with suppress(OSError):  # the files count as missing either way
                 self._publisher.abandon(receipt)
         with self.files.unlinking(receipt.id) if receipt else nullcontext():
             for staging in reversed(self._folder.stagings()):

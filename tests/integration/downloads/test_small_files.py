@@ -78,7 +78,9 @@ async def test_small_files_survive_repeated_kills(tmp_path: Path) -> None:
             assert Path(file["path"]).parent == Path(DIRS[number % 3])
             lie[node.downloads / file["path"]] = content(number)
         assert len(lie) == whole
-        await until(lambda: not list((node.downloads / ".ariacluster").glob("?" * 16 + "/*")), "nothing is staged", timeout=10)
+        await until(
+            lambda: not list((node.downloads / ".ariacluster").glob("?" * 16 + "/*")), "nothing is staged", timeout=10
+        )
         files = [path for path in node.downloads.rglob("*") if path.is_file() and ".ariacluster" not in path.parts]
         there = {path: path.read_bytes() for path in files}
         assert there == lie
