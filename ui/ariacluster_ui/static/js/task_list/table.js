@@ -296,7 +296,9 @@ export default {
       const { next_status: status, delayed } = this.actions[action];
       if (!delayed && !status) return;
       if (delayed) this.leaveRows(ids);
-      const result = delayed ? { removed: true } : { fields: { status, speed: 0, reason: "", actions: this.allowed[status] } };
+      const result = delayed
+        ? { removed: true }
+        : { fields: { status, speed: 0, reason: "", actions: this.allowed[status] } };
       // A download that has its files may keep its status: a retry can be about one of its copies.
       const changes = (task) => task.actions.includes(action) && (delayed || !task.file_count);
       const rows = this.rows.filter((task) => ids.has(task.id) && changes(task));
