@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum
 from itertools import islice
+from math import inf
 from typing import NamedTuple
 
 import structlog
@@ -122,6 +123,7 @@ class CopyKeeper:
         self._again: set[str] = set()
         self._pauses: dict[str, _Pause] = {}
         self._removed: dict[str, None] = {}
+        self._slow_removals: asyncio.Queue[str] = asyncio.Queue()
         self._tombstones: set[str] = set()
         """Those that are not obeyed yet. The state forgets the oldest ones while very many tasks are removed at once."""
         self._arrivals: dict[str, tuple[Task, dict[str, float]]] = {}
@@ -133,7 +135,13 @@ class CopyKeeper:
         self._started_at, self._needs_scan = self._clock.now(), True
         try:
             async with asyncio.TaskGroup() as group:
-                for loop in (self._watch_folder, self._audit, self._obey_removals, self._hash):
+                for loop in (
+                    self._watch_folder,
+                    self._audit,
+                    self._obey_removals,
+                    self._obey_slow_removals,
+                    self._hash,
+                ):
                     group.create_task(loop())
                 while True:
                     await self._wake.wait(until_next(INTERVAL_S))
@@ -430,19 +438,27 @@ class CopyKeeper:
             while task_ids := list(islice(self._removed, TASKS_PER_STEP)):
                 for task_id in task_ids:
                     del self._removed[task_id]
-                try:
-                    await self._remove([task_id for task_id in task_ids if not self._is_paused(task_id)])
-                except AriaClusterError as error:
-                    for task_id in task_ids:
-                        self._pause(task_id, error)
+                await self._remove(task_ids, max_bytes=BLOCK_BYTES)
             with suppress(AriaClusterError):
                 if self._may_work:
                     state = self._replica.state
                     await self._files.discard_abandoned(state.members, state.removed_ids)
 
-    async def _remove(self, task_ids: list[str]) -> None:
+    async def _obey_slow_removals(self) -> None:
+        """Delete the files that must be read first, such as those on exFAT. That may take hours, and holds up no others."""
+        while True:
+            await self._remove([await self._slow_removals.get()])
+
+    async def _remove(self, task_ids: list[str], max_bytes: float = inf) -> None:
+        try:
+            await self._remove_now([task_id for task_id in task_ids if not self._is_paused(task_id)], max_bytes)
+        except AriaClusterError as error:
+            for task_id in task_ids:
+                self._pause(task_id, error)
+
+    async def _remove_now(self, task_ids: list[str], max_bytes: float) -> None:
         """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
-        another cluster may share the folder."""
+        another cluster may share the folder. `max_bytes`: of one task that are read here."""
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
         incoming, done = set(await self._files.incoming_tasks()), {}
         for task_id in task_ids:
@@ -454,6 +470,10 @@ class CopyKeeper:
                 if manifests and await self._files.is_staged(task_id):
                     continue  # the worker notices it again when it is done
                 if with_data:
+                    checked = [await self._files.check(one.id, Depth.SURE, max_bytes=max_bytes) for one in manifests]
+                    if any(findings.unsure for findings in checked):
+                        self._slow_removals.put_nowait(task_id)
+                        continue
                     for manifest in manifests:
                         await self.work.delete(task_id, manifest.id)
                 elif arrivals := self._fresh_arrivals(task_id):

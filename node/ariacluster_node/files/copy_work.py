@@ -158,13 +158,13 @@ class CopyWork:
         """Do the copy's job: get the files that it lacks. Return without them if no node can send them now."""
         manifest = await self._files.finish_publishing(task.result.manifest) if task.result else None
         if manifest and copy.state is CopyState.WANTED and all(file.claim for file in manifest.files):
-            await self.check(
-                task, Depth.SURE, arrived=True
-            )  # they have arrived once, whatever the user has done with them since
+            # They have arrived once, whatever the user has done with them since.
+            await self.check(task, Depth.SURE, arrived=True)
             return
         numbers = None
         if manifest:
-            findings = await self._files.check(manifest.id, Depth.SURE)
+            if not (findings := await self._files.check(manifest.id)).faults:  # a repair may be tried very often
+                findings = await self._files.check(manifest.id, Depth.SURE)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
@@ -196,6 +196,7 @@ class CopyWork:
         if known and (known.incoming, known.numbers) == (incoming, numbers):
             files = {n: file for n, file in enumerate(known.listing.files, 1) if numbers is None or n in numbers}
             if await into.prepare(files) == {number: file.size for number, file in files.items()}:
+                await into.finish(files)
                 return known
         source = PeerSource(self._peers, lambda: self._locate(task_id), lambda: self._upstream(task_id))
         transfer = self.transfers[task_id] = Transfer(
@@ -344,9 +345,7 @@ class CopyWork:
         return {file.digests for number, file in files.items() if number not in faults and file.is_hashed}
 
     async def delete(self, task_id: str, manifest_id: str, proof: Proof | None = None) -> None:
-        """Delete the files for a tombstone or with proof, and say in the history if changed ones stay."""
-        if proof is None:
-            await self._files.check(manifest_id, Depth.SURE)
+        """Delete checked files for a tombstone or with proof, and say in the history if changed ones stay."""
         kept = await self._files.delete(manifest_id, proof)
         log.debug("files deleted", task=task_id, kept=len(kept))
         if kept:

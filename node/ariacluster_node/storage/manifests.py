@@ -20,7 +20,6 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from ariacluster.domain.file_names import folded
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
 from ariacluster_node.storage.safe_paths import sync_path
@@ -42,9 +41,14 @@ CREATE TABLE IF NOT EXISTS manifests (
   id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, is_hashed INTEGER, data BLOB);
 CREATE INDEX IF NOT EXISTS by_task ON manifests (task);
 CREATE INDEX IF NOT EXISTS unhashed ON manifests (writer) WHERE NOT is_hashed;
-CREATE TABLE IF NOT EXISTS files (id TEXT, number INTEGER, path TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
+CREATE TABLE IF NOT EXISTS files (
+  id TEXT, number INTEGER, path TEXT, place TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
 CREATE INDEX IF NOT EXISTS by_path ON files (path);
+CREATE INDEX IF NOT EXISTS by_place ON files (place);
 """
+
+_SAME_PATH = "(o.path = f.path OR o.place = f.place)"
+"""A path may lead to another place today than when it was claimed, so both count."""
 
 
 class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
@@ -105,7 +109,7 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     def place_of(self, file: ManifestFile) -> str:
         """Return the file's path in a form that is the same for all its spellings."""
         path = file.path if self.real_dir is None else posixpath.join(self.real_dir, file.path[len(self.dir) + 1 :])
-        return folded(path) if self.ignores_case else path
+        return path.lower() if self.ignores_case else path  # NTFS and exFAT keep `ß` and `ss` apart, unlike `casefold`
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -181,7 +185,7 @@ class Manifests:
     def files_of(self, manifest_id: str, number: int | None = None) -> dict[int, ManifestFile]:
         """Return all files by number, or only one. Those whose path has a later claim have none."""
         rows = self._query(
-            "SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim) "
+            f"SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE {_SAME_PATH} AND o.claim > f.claim) "
             "FROM files f WHERE id = ? AND number BETWEEN ? AND ? ORDER BY number",
             manifest_id,
             *((1, 1 << 62) if number is None else (number, number)),
@@ -219,7 +223,7 @@ class Manifests:
     def forget(self, manifest_ids: Iterable[str]) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
         query = (
-            "SELECT o.id, o.number FROM files f JOIN files o ON o.path = f.path AND o.claim BETWEEN 1 AND f.claim - 1 "
+            f"SELECT o.id, o.number FROM files f JOIN files o ON {_SAME_PATH} AND o.claim BETWEEN 1 AND f.claim - 1 "
             "WHERE f.id = ?"
         )
         with self.current():
@@ -314,10 +318,10 @@ class Manifests:
             if manifest.id in known:
                 self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
             rows = (
-                (manifest.id, n, manifest.place_of(one), one.claim, _encode(one))
+                (manifest.id, n, one.path, manifest.place_of(one), one.claim, _encode(one))
                 for n, one in enumerate(manifest.files, 1)
             )
-            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
+            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?, ?)", rows)
 
     def _new_name(self) -> str:
         return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"

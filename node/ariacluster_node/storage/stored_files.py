@@ -16,6 +16,7 @@ import time
 from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress
 from enum import Enum
+from math import inf
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, TypeVar
 
@@ -169,10 +170,17 @@ class StoredFiles:
         return await _read(self._look, manifest_id)
 
     async def check(
-        self, manifest_id: str, depth: Depth = Depth.QUICK, on_read: Callable[[int], object] = id
+        self,
+        manifest_id: str,
+        depth: Depth = Depth.QUICK,
+        on_read: Callable[[int], object] = id,
+        max_bytes: float = inf,
     ) -> Findings:
-        """Check the files, and read those that need it. `on_read` gets the bytes of each step."""
-        files, faults, unsure = await _read(self._look, manifest_id, depth)
+        """Check the files, and read those that need it. `on_read` gets the bytes of each step. If they have more than
+        `max_bytes`, they stay `unsure`."""
+        files, faults, unsure = found = await _read(self._look, manifest_id, depth)
+        if sum(files[number].size for number in unsure) > max_bytes:
+            return found
         for number in files if depth is Depth.FULL else unsure:
             faults.pop(number, None)
             try:

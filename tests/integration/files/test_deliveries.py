@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from tests.integration.files.steps import (
     add,
     ask,
     completed,
+    delete,
     download,
     gone,
     holders,
@@ -266,3 +268,36 @@ async def test_delivery_to_several_nodes_does_not_wait_for_one_that_is_away(clus
         assert [content_of(node.downloads / "everywhere") for node in (a, b, c)] == [b"content", b"content", None]
     await stored_on(task, a, b, c)
     assert content_of(c.downloads / "everywhere") == b"content"
+
+
+async def test_target_that_has_had_the_file_does_not_get_it_again(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    async with changed(a, f"/nodes/{a.name}", upload_limit=(20_000, 0)):
+        task = await delivering(a, await add(a, web.url(f"/bytes/{3 * MB}/imported"), deliver_to="all"))
+        (a.downloads / "imported").unlink()
+        task = await task_when(a, task, lambda found: found["status"] == "failed", "the task has failed")
+    assert task["attempt"] == 1
+    assert [content_of(node.downloads / "imported") for node in (a, b)] == [None, None]
+
+
+async def test_slow_transfers_hold_up_no_delivery(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    async with changed(a, f"/nodes/{a.name}", upload_limit=(20_000, 0)):
+        slow = [await download(a, web.url(f"/bytes/{5 * MB}/slow{number}"), copies="all") for number in range(3)]
+        await download(c, web.url(f"/bytes/{5 * MB}/quick"), deliver_to=b.name)
+        assert [holders(await ask(a, "GET", f"/tasks/{task['id']}")) for task in slow] == [{a.name}] * 3
+        for task in slow:
+            await delete(a, task)
+
+
+async def test_file_keeps_its_time_if_publishing_it_fails_at_first(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    url = web.url("/bytes/300000/old", modified=formatdate(1_600_000_000, usegmt=True))
+    async with changed(a, f"/nodes/{a.name}", upload_limit=(50_000, 0)):
+        task = await add(a, url, dir="blocked", deliver_to=b.name, options={"remote-time": "true"})
+        await task_when(a, task, lambda found: any(one["completed_bytes"] for one in found["transfers"]), "it arrives")
+        (b.downloads / "blocked").touch()
+    await task_when(a, task, lambda found: any(one["reason"] for one in found["transfers"]), "it can't be published")
+    (b.downloads / "blocked").unlink()
+    await completed(a, task)
+    assert (b.downloads / "blocked/old").stat().st_mtime == 1_600_000_000

@@ -15,6 +15,7 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.files.steps import (
+    LARGE,
     PATIENCE_S,
     SHARED_NODES,
     add,
@@ -31,6 +32,7 @@ from tests.integration.files.steps import (
     share,
     stored_on,
     user_files,
+    verify,
 )
 from tests.support import nodes
 from tests.support.nodes import Cluster, Node
@@ -245,19 +247,42 @@ async def test_edit_that_keeps_the_time_is_noticed_on_every_disk(cluster: Cluste
     assert user_files(node.downloads / dir) == {"song": edited, "song.1": edited_too}
 
 
-@pytest.mark.parametrize(("first", "second"), [("exfat/Films", "exfat/films"), ("films", "movies")])
-async def test_path_has_one_owner_however_it_is_spelled(cluster: Cluster, web: Origin, first: str, second: str) -> None:
+@pytest.mark.parametrize(
+    ("first", "second", "is_renamed"),
+    [("exfat/Films", "exfat/films", False), ("films", "movies", False), ("shows", "shows", True)],
+)
+async def test_path_has_one_owner_however_it_is_spelled(
+    cluster: Cluster, web: Origin, first: str, second: str, is_renamed: bool
+) -> None:
     node, url = cluster.node("node2"), web.url("/bytes/1000/film", modified=formatdate(1_600_000_000, usegmt=True))
     fields: Any = {"options": {"remote-time": "true"}, "force": True}
-    old, other = (
-        await download(node, url, dir=first, **fields),
-        await download(node, url, dir=first, out="other", **fields),
-    )
+    old = await download(node, url, dir=first, **fields)
+    other = await download(node, url, dir=first, out="other", **fields)
+    if is_renamed:
+        (node.downloads / first).rename(node.downloads / "series")
     if not (node.downloads / second).exists():
-        (node.downloads / second).symlink_to(first)
+        (node.downloads / second).symlink_to("series" if is_renamed else first)
     (node.downloads / first / "film").unlink()
     await download(node, url, dir=second, **fields)
     for task in (old, other):
         await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
     await gone(node.downloads / first / "other")
-    assert list(user_files(node.downloads / first)) == ["film"]
+    assert os.listdir(node.downloads / first) == ["film"]
+
+
+async def test_names_that_the_disk_keeps_apart_have_their_own_owners(cluster: Cluster, web: Origin) -> None:
+    node, names = cluster.node("node3"), ["Maße.txt", "Masse.txt", "caf\u00e9", "cafe\u0301"]
+    tasks = [await download(node, web.put(f"/{n}", name.encode()), out=name) for n, name in enumerate(names)]
+    for task, name in zip(tasks, names, strict=True):
+        assert await read(node, f"/tasks/{task['id']}/files/1") == (200, name.encode())
+
+
+async def test_large_file_that_must_be_read_is_deleted_unless_it_was_edited(cluster: Cluster, web: Origin) -> None:
+    node = cluster.node("node3")
+    kept, deleted = [await download(node, web.url(f"/bytes/{LARGE}/{name}"), dir="large") for name in ("kept", "gone")]
+    await verify(node, kept)
+    edited = edit(node.downloads / "large/kept", keep_time=True)
+    for task in (kept, deleted):
+        await ask(node, "DELETE", f"/tasks/{task['id']}?data=true")
+    await gone(node.downloads / "large/gone")
+    assert user_files(node.downloads / "large") == {"kept": edited}
