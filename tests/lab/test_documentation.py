@@ -61,7 +61,7 @@ NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster"
 """Commands that `integration/system/test_service.py` runs."""
 
 TASK_STATES = {
-    r"task (get|share|copy)|--data": "completed",
+    r"task (get|share|copy|verify)|--data": "completed",
     r"task (retry|relink|trust)": "failed",
     r"task keep": "page",
     r"task resume": "paused",

@@ -20,7 +20,6 @@ from ariacluster_node import main, node, wiring
 from ariacluster_node.aria2 import gateway_jobs, linked_documents
 from ariacluster_node.aria2.downloader import Aria2Downloader
 from ariacluster_node.files import copy_placement
-from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.state.replica import Replica
@@ -44,7 +43,7 @@ STEPS: dict[str, tuple[Any, str, Callable[..., str]]] = {
     "transfer": (handoff.HandoffTarget, "_hand_off", lambda _self, task: task.id),
     "copy": (CopyWork, "fetch", lambda _self, task, _: task.id),
     "place": (copy_placement, "plan", lambda task, *_: task.id),
-    "delete": (CopyKeeper, "_delete", lambda _self, task_id, _: task_id),
+    "delete": (CopyWork, "delete", lambda _self, task_id, *_: task_id),
 }
 """Work besides the actions: where it is done, and how to get the task's id from the arguments."""
 

@@ -219,7 +219,8 @@ def status_of(
     if result is not None:
         total, completed = result.total_bytes or int(not is_complete), _arrived(task, result.total_bytes)
     elif progress is not None:
-        total, completed = progress.total or task.size, progress.completed
+        total = progress.total or task.size
+        completed = _arrived(task, total) if 0 < total <= progress.completed else progress.completed
     else:
         total, completed = task.size, 0
     info_hash = _info_hash(task)

@@ -242,13 +242,15 @@ class CopyKeeper:
             self._note_arrivals(before, after)
 
     def _note_arrivals(self, before: Task, after: Task) -> None:
-        """Remember the copies that have just arrived to replace this folder's. Old log entries prove nothing."""
+        """Remember the copies that have just arrived to replace this folder's. Old log entries prove nothing, and a
+        copy that was there before may be this very one, behind a mount."""
         since = max(self._started_at or 0, self._clock.now() - 1000 * ARRIVAL_S)
         arrivals = self._arrivals.pop(after.id, (after, {}))[1]
         for copy in after.copies:
             was = before.copy_in(copy.folder) or copy
             is_replacement = was.job is CopyJob.DELIVERY or was.replaces == self._files.folder
-            if is_replacement and was.arrived_at != copy.arrived_at >= since and copy.state is CopyState.STORED:
+            is_new = (was.state, copy.state) == (CopyState.WANTED, CopyState.STORED)
+            if is_replacement and is_new and was.arrived_at != copy.arrived_at >= since:
                 arrivals[copy.folder] = time.time()
         arrivals.pop(self._files.folder, None)
         if arrivals:

@@ -161,10 +161,11 @@ class CopyWork:
             # They have arrived once, whatever the user has done with them since.
             await self.check(task, Depth.SURE, arrived=True)
             return
-        numbers = None
+        # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+        numbers, depth = None, Depth.SURE if copy.job is CopyJob.RULE else Depth.FULL
         if manifest:
             if not (findings := await self._files.check(manifest.id)).faults:  # a repair may be tried very often
-                findings = await self._files.check(manifest.id, Depth.SURE)
+                findings = await self._files.check(manifest.id, depth)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
@@ -184,7 +185,7 @@ class CopyWork:
         del self._unpublished[task.id]
         log.info("copy arrived", task=task.id)
         if numbers:  # the other files were checked before the repair, which may have taken hours
-            await self.check(self._current(task.id), Depth.SURE, arrived=True)
+            await self.check(self._current(task.id), depth, arrived=True)
             return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
@@ -325,6 +326,7 @@ class CopyWork:
         needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
+        fingerprints: set[str] = set()
         for folder in folders:
             if len(proven) < needed and folder not in proven and (nodes := self._folders().get(folder)):
                 ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
@@ -334,9 +336,10 @@ class CopyWork:
                     error = refusal
                     continue
                 proven[folder], own = time.time(), own & {file.digests for file in listing.files}
+                fingerprints.update(file.fingerprint for file in listing.files)
         if len(proven) < max(1, needed):
             raise Unavailable("copy.unproven", error=error.message)
-        return tuple(proven), Proof(own, min(proven.values()) + PROOF_S)
+        return tuple(proven), Proof(own, min(proven.values()) + PROOF_S, fingerprints)
 
     async def _contents(self, manifest_id: str) -> set[bytes]:
         """Check and hash the files, and return the digests of those that are intact."""

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
@@ -136,7 +138,11 @@ class StoredSource:
         if manifest is None or manifest.moves:
             self._on_fault()
             raise NotFound("failure.copy")
-        return Listing(files=tuple(whole_file(one.name, one.size, one.modified, one.digests) for one in manifest.files))
+        files = (
+            replace(whole_file(f.name, f.size, f.modified, f.digests), fingerprint=f.fingerprint)
+            for f in manifest.files
+        )
+        return Listing(files=tuple(files))
 
     async def read(self, number: int, offset: int, length: int) -> bytes:
         with self._reporting():

@@ -93,13 +93,15 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
 class Complete(msgspec.Struct, frozen=True, tag="complete"):
     """The node has downloaded, verified and published all files. `validator`: of the response that it saved. `copy`:
-    their folder and paths; by default, the folder that the node has registered."""
+    their folder and paths; by default, the folder that the node has registered. `files_hash`: of the spec for which they
+    were published, because it may have been edited since; 0 fits any."""
 
     task: str
     attempt: int
     result: Result
     validator: str = ""
     copy: Copy | None = None
+    files_hash: int = 0
 
 
 class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
@@ -113,6 +115,7 @@ class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
     node: str
     result: Result
     copy: Copy | None = None
+    files_hash: int = 0
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

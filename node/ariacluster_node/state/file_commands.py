@@ -1,9 +1,11 @@
 """Handlers of the commands about finished files, and what other commands do to them. See `task_commands`."""
 
 from collections.abc import Callable, Iterable
+from hashlib import blake2b
 from itertools import islice
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
@@ -72,13 +74,14 @@ def source_for(state: ClusterState, spec: TaskSpec) -> str | Refusal:
         if other.state is not TaskState.COMPLETED or _is_where_wanted(state, other, spec):
             return Refusal("duplicate", message("refused.duplicate", id=other.id, state=other.state), other.id)
     for other in islice(state.duplicates_of(spec, newest_first=True), MAX_SOURCES):
-        is_reusable = other.result and other.result.file_count == 1 and _request_of(other.spec) == _request_of(spec)
+        is_reusable = other.result and other.result.file_count == 1 and request_of(other.spec) == request_of(spec)
         if is_reusable and other.validator and copies_with_files(other, folders_of(state.members)):
             return "" if any(map(is_document, spec.urls)) else other.id
     return ""
 
 
-def _request_of(spec: TaskSpec) -> object:
+def request_of(spec: TaskSpec) -> object:
+    """Return everything that may decide what a server sends."""
     return spec.urls, spec.headers, {name: value for name, value in spec.options.items() if name not in _SPEED_OPTIONS}
 
 
@@ -90,6 +93,12 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
     if spec.deliver_to:
         return bool(targets(spec.deliver_to, holders))
     return any(member.may_run(spec.node, spec.tags.items()) for member in holders)
+
+
+def files_hash(spec: TaskSpec) -> int:
+    """Return a hash, never 0, of the fields that say which files a task must have, and where."""
+    fields = msgspec.msgpack.encode((spec.checksum, spec.dir, spec.out, spec.options.get("select-file")))
+    return int.from_bytes(blake2b(fields, digest_size=7).digest()) + 1
 
 
 def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
@@ -172,6 +181,8 @@ def _want_copy(state: ClusterState, task: Task, command: WantCopy, at: int) -> O
     if command.job is CopyJob.DELIVERY and command.folder not in target_folders(task, folders_of(state.members)):
         return _OUTDATED
     copy = task.copy_in(command.folder) or Copy(folder=command.folder, state=CopyState.WANTED)
+    if command.replaces and copy.replaces not in ("", command.replaces):
+        return Refusal("conflict", message("file_error.moving", name=name_of(task)))
     job, replaces = max(copy.job, command.job), command.replaces or copy.replaces
     state.put(_with(task, replace(copy, job=job, replaces=replaces, surplus=False), at))
     return None
@@ -199,6 +210,8 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
         copy = replace(
             copy, lost_files=(*before.lost_files, *command.lost_files)[-MAX_LOST_FILES:], left_out=is_repeated
         )
+    if command.state is CopyState.STORED and command.damage:  # its bytes are in doubt, so no other task may reuse them
+        task = replace(task, validator="")
     if command.arrived:
         copy = replace(_without_job(copy), arrived_at=at, delivered=before.delivered or before.job is CopyJob.DELIVERY)
         if replaced := task.copy_in(before.replaces):

@@ -168,6 +168,9 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     # An attempt that was released or paused may still complete the task.
     if task.attempt != command.attempt or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
+    if command.files_hash not in (0, file_commands.files_hash(task.spec)):
+        refusal = Refusal("conflict", message("refused.edited", id=task.id))
+        return state.transition(task, "edit", at, reason="") if task.assigned_to else refusal
     reason = task.reason if task.assigned_to else ""
     expired = [o for o in origins_of(task.spec) if o in state.holds and state.holds[o].until <= at]
     if expired:
@@ -180,6 +183,8 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
     if not 0 < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
+    if command.files_hash not in (0, file_commands.files_hash(task.spec)):
+        return Refusal("conflict", message("refused.edited", id=task.id))
     if (member := state.members.get(command.node)) is None or not member.may_run(
         task.spec.node, task.spec.tags.items()
     ):
@@ -275,6 +280,8 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         fields["not_before"] = _not_before(new.not_before, at)
     if task.linked_document and task.linked_document.has_secrets and not credential_detection.has_same_route(old, new):
         fields["linked_document"] = None  # a new proxy could read its passkeys
+    if file_commands.request_of(old) != file_commands.request_of(new):
+        fields["source"] = ""
     if command.size is not None:
         fields["size"] = max(0, command.size)
     if task.assigned_to is not None and _must_restart(state, task, new):

@@ -192,6 +192,7 @@ class FinishedDownloads:
             files=tuple(files),
             downloader=self._folder.staging.name,
             content=request.content_hash,
+            files_hash=request.files_hash,
         )
         return manifest, staged
 
@@ -222,7 +223,13 @@ class FinishedDownloads:
             attempt=manifest.attempt,
         )
         paths = tuple(file.path for file in listed)
-        return Receipt(attempt=manifest.attempt, result=result, folder=self._folder.marker.id, paths=paths)
+        return Receipt(
+            attempt=manifest.attempt,
+            result=result,
+            folder=self._folder.marker.id,
+            paths=paths,
+            files_hash=manifest.files_hash,
+        )
 
     def _files_of(self, request: PublishRequest) -> list[StagedFile]:
         """Return the files in the order of their numbers. After a restart, aria2 no longer knows them."""

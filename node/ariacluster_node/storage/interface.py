@@ -15,12 +15,14 @@ BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     """What a download's manifest says about it. After a crash between publishing and the commit of `Complete`, the node
-    reports the files from it and does not download them again. `paths`: those of `result.files` in the folder `folder`."""
+    reports the files from it and does not download them again. `paths`: those of `result.files` in the folder `folder`.
+    `files_hash`: that of its `PublishRequest`."""
 
     attempt: int
     result: Result
     folder: str = ""
     paths: tuple[str, ...] = ()
+    files_hash: int = 0
 
 
 class StagingFolder(NamedTuple):
@@ -45,13 +47,15 @@ class OpenRequest(NamedTuple):
 
 class ListedFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A file to transfer: its relative path, its size, and the segments (offset, length) that the source has. `modified`: ns
-    since the epoch, 0 if it doesn't matter. `digests`: of its first blocks, as far as they are known."""
+    since the epoch, 0 if it doesn't matter. `digests`: of its first blocks, as far as they are known. `fingerprint`:
+    of a finished file on the sender's disk."""
 
     path: str
     size: int
     segments: tuple[tuple[int, int], ...]
     modified: int = 0
     digests: bytes = b""
+    fingerprint: str = ""
 
     @property
     def length(self) -> int:
@@ -120,7 +124,7 @@ class PublishRequest(NamedTuple):
     """A completed download to publish, see `DownloadStorage.publish_all`. `content_hash`: see `StagingFolder`.
     `seeding`: aria2 still reads the files, so they must stay in the staging folder, too. `name`: the name that the user has
     chosen for a download that is one file. `files`: empty for those of an earlier request. `checksum`: the task's, which aria2
-    has verified."""
+    has verified. `files_hash`: see `Complete`."""
 
     task_id: str
     attempt: int
@@ -130,6 +134,7 @@ class PublishRequest(NamedTuple):
     name: str = ""
     files: tuple[StagedFile, ...] = ()
     checksum: str | None = None
+    files_hash: int = 0
 
 
 class DownloadStorage(Protocol):

@@ -7,7 +7,6 @@ all journals into an SQLite index in its data folder, which it can rebuild at an
 
 import errno
 import os
-import posixpath
 import sqlite3
 import threading
 import time
@@ -41,14 +40,9 @@ CREATE TABLE IF NOT EXISTS manifests (
   id TEXT PRIMARY KEY, task TEXT, stamp INTEGER, writer TEXT, bytes INTEGER, is_hashed INTEGER, data BLOB);
 CREATE INDEX IF NOT EXISTS by_task ON manifests (task);
 CREATE INDEX IF NOT EXISTS unhashed ON manifests (writer) WHERE NOT is_hashed;
-CREATE TABLE IF NOT EXISTS files (
-  id TEXT, number INTEGER, path TEXT, place TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
+CREATE TABLE IF NOT EXISTS files (id TEXT, number INTEGER, path TEXT, claim INTEGER, data BLOB, PRIMARY KEY (id, number));
 CREATE INDEX IF NOT EXISTS by_path ON files (path);
-CREATE INDEX IF NOT EXISTS by_place ON files (place);
 """
-
-_SAME_PATH = "(o.path = f.path OR o.place = f.place)"
-"""A path may lead to another place today than when it was claimed, so both count."""
 
 
 class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
@@ -90,8 +84,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The files that one attempt of a task has downloaded, numbered from 1. It has the same `id` in every folder.
 
     `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
-    receipt. `content`: see `StagingFolder.content_hash`. `stamp` orders its versions. One without files is forgotten.
-    `real_dir`: where `dir` leads, if it has symlinks. `ignores_case`: its disk does.
+    receipt. `content` and `files_hash`: see `PublishRequest`. `stamp` orders its versions. One without files is forgotten.
+    `ignores_case`: its disk does.
     """
 
     id: str
@@ -102,14 +96,9 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     moves: tuple[Move, ...] = ()
     downloader: str = ""
     content: int | None = None
+    files_hash: int = 0
     stamp: int = 0
-    real_dir: str | None = None
     ignores_case: bool = False
-
-    def place_of(self, file: ManifestFile) -> str:
-        """Return the file's path in a form that is the same for all its spellings."""
-        path = file.path if self.real_dir is None else posixpath.join(self.real_dir, file.path[len(self.dir) + 1 :])
-        return path.lower() if self.ignores_case else path  # NTFS and exFAT keep `ß` and `ss` apart, unlike `casefold`
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -185,7 +174,7 @@ class Manifests:
     def files_of(self, manifest_id: str, number: int | None = None) -> dict[int, ManifestFile]:
         """Return all files by number, or only one. Those whose path has a later claim have none."""
         rows = self._query(
-            f"SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE {_SAME_PATH} AND o.claim > f.claim) "
+            "SELECT number, data, EXISTS (SELECT 1 FROM files o WHERE o.path = f.path AND o.claim > f.claim) "
             "FROM files f WHERE id = ? AND number BETWEEN ? AND ? ORDER BY number",
             manifest_id,
             *((1, 1 << 62) if number is None else (number, number)),
@@ -198,6 +187,13 @@ class Manifests:
         """Change fields of a file in the index only, unless it is no longer as it was `seen`."""
         query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND data = ?"
         self._query(query, _encode(replace(seen, **findings)), manifest_id, number, _encode(seen))
+
+    def note_damage(self, manifest_id: str, number: int, seen: ManifestFile, mismatch: str = "") -> None:
+        """Note that a file has changed although its fingerprint may not show it, also for the other nodes of this folder."""
+        with self.current():
+            self.note(manifest_id, number, seen, fingerprint="", mismatch=mismatch)
+            with suppress(OSError):  # the disk may be the cause
+                self.save(list(filter(None, [self.get(manifest_id)])) if seen.fingerprint else [])
 
     def save_digests(self, manifest_id: str) -> None:
         """Write the manifest with the digests that the index has got since it was saved."""
@@ -223,7 +219,7 @@ class Manifests:
     def forget(self, manifest_ids: Iterable[str]) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
         query = (
-            f"SELECT o.id, o.number FROM files f JOIN files o ON {_SAME_PATH} AND o.claim BETWEEN 1 AND f.claim - 1 "
+            "SELECT o.id, o.number FROM files f JOIN files o ON o.path = f.path AND o.claim BETWEEN 1 AND f.claim - 1 "
             "WHERE f.id = ?"
         )
         with self.current():
@@ -318,10 +314,10 @@ class Manifests:
             if manifest.id in known:
                 self._connection.execute("DELETE FROM files WHERE id = ?", (manifest.id,))
             rows = (
-                (manifest.id, n, one.path, manifest.place_of(one), one.claim, _encode(one))
+                (manifest.id, n, one.path.lower() if manifest.ignores_case else one.path, one.claim, _encode(one))
                 for n, one in enumerate(manifest.files, 1)
             )
-            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?, ?)", rows)
+            self._connection.executemany("INSERT INTO files VALUES (?, ?, ?, ?, ?)", rows)
 
     def _new_name(self) -> str:
         return f"{self._node}.{self.next_stamp():020}{_SUFFIX}"

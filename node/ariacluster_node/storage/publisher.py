@@ -20,7 +20,7 @@ from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests, Move, without_claims
-from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, parts_of, remove, sync_path
+from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, parts_of, remove, set_owner, sync_path
 
 T = TypeVar("T")
 
@@ -67,6 +67,7 @@ class Publisher:
             if tree:
                 remove(tree)
             for number, rest in rests.items():
+                set_owner(staged[number], manifest.id)
                 status = staged[number].lstat()
                 _checked(target + rest)
                 files[number - 1] = replace(
@@ -74,14 +75,12 @@ class Publisher:
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
             moves.append(Move(target, sources, self._relative(tree) if tree else ""))
-        real = os.path.relpath(os.path.realpath(self._root / dir), self._root.resolve()) if dir else dir
         return replace(
             manifest,
             dir=dir,
             files=tuple(files),
             moves=tuple(moves),
             stamp=0,
-            real_dir=None if real == dir else "" if real == "." else real,
             ignores_case=self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0]),
         )
 

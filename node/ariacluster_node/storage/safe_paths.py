@@ -6,10 +6,13 @@ import resource
 import stat
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from ariacluster.domain.errors import NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, split_path
+
+_OWNER = "user.ariacluster"
 
 DATA = "data"
 """Where aria2 writes, below the task's folder in the staging folder."""
@@ -114,6 +117,19 @@ def is_unchanged(status: os.stat_result, length: int, modified: int) -> bool:
 def fingerprint_of(status: os.stat_result) -> str:
     """Return what changes with every write to a file, and with some other things: `chmod`, a hard link, a remount."""
     return f"{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}:{status.st_ino}"
+
+
+def set_owner(path: Path, manifest_id: str) -> None:
+    """Note in an extended attribute which download a file is, if its disk has those. Two downloads of one link may have the
+    same bytes and time, and symlinks or a disk that two folders share may give their file several paths."""
+    with suppress(OSError, AttributeError):  # only Linux has this function
+        os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)
+
+
+def has_other_owner(descriptor: int, manifest_id: str) -> bool:
+    with suppress(OSError, AttributeError):
+        return os.getxattr(descriptor, _OWNER) != manifest_id.encode()
+    return False
 
 
 def _not_regular(root: Path, path: str) -> NotFound:

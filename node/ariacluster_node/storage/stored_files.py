@@ -30,6 +30,7 @@ from ariacluster_node.storage.publisher import Publisher
 from ariacluster_node.storage.safe_paths import (
     DATA,
     fingerprint_of,
+    has_other_owner,
     is_unchanged,
     missing_folders,
     open_parent,
@@ -71,10 +72,12 @@ class Findings(NamedTuple):
 
 
 class Proof(NamedTuple):
-    """The digests of files that are intact in another copy, and until when (seconds since the epoch) to rely on that."""
+    """The digests of files that are intact in another copy, and until when (seconds since the epoch) to rely on that.
+    `fingerprints`: of those files, because a mount may show one file in two folders."""
 
     contents: Container[bytes]
     valid_until: float
+    fingerprints: Container[str] = ()
 
 
 class LocalFile:
@@ -207,9 +210,7 @@ class StoredFiles:
         """Like `open`, but blocking, and any comparison is left to the reading."""
         if (entry := self._manifests.files_of(manifest_id, number).get(number)) is None:
             raise self.unknown()
-        return self._open(
-            entry, lambda: self._manifests.note(manifest_id, number, entry, fingerprint=""), reread=reread
-        )
+        return self._open(entry, lambda: self._manifests.note_damage(manifest_id, number, entry), reread=reread)
 
     async def read(self, manifest_id: str, number: int, offset: int, length: int, *, is_suspect: bool = False) -> bytes:
         """Return the first bytes of a range, at least one. If the file `is_suspect`, its fingerprint proves nothing."""
@@ -302,6 +303,9 @@ class StoredFiles:
                 is_same, is_doubted = await self._has_checksum(file), False
             if not await _read(file.is_untouched):
                 raise NotReady("file_error.changing", name=entry.path)
+        if not is_same and file.is_sure:
+            await _read(self._manifests.note_damage, manifest_id, number, entry, file.fingerprint)
+            raise self._changed(entry)
         found: dict[str, Any] = {"fingerprint": file.fingerprint, "mismatch": "", "is_doubted": is_doubted}
         if not is_same:
             found = {"fingerprint": "", "mismatch": file.fingerprint}
@@ -384,6 +388,8 @@ class StoredFiles:
             with self._manifests.current():
                 try:
                     with closing(self.open_now(manifest_id, number)) as file:
+                        if has_other_owner(file.descriptor, manifest_id):
+                            continue
                         if not self._unlink(file, proof):
                             kept.append(entry.path)
                 except Conflict:
@@ -408,6 +414,8 @@ class StoredFiles:
         if not file.is_sure:
             raise NotReady("file_error.changing", name=entry.path)
         if proof and not (entry.is_hashed and entry.digests in proof.contents):
+            return False
+        if proof and file.fingerprint in proof.fingerprints and _has_ctime(file.status):
             return False
         folder, name = open_parent(self._root, entry.path)
         try:

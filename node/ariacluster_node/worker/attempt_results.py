@@ -74,11 +74,11 @@ def download_failed(task: Task, download: Download) -> Fail:
 
 def attempt_completed(task: Task, receipt: Receipt, validator: str = "") -> Complete:
     result, copy = _reported(receipt)
-    return Complete(task.id, task.attempt, result, validator, copy)
+    return Complete(task.id, task.attempt, result, validator, copy, receipt.files_hash)
 
 
 def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:
-    return CompleteEarlier(task.id, receipt.attempt, node, *_reported(receipt))
+    return CompleteEarlier(task.id, receipt.attempt, node, *_reported(receipt), receipt.files_hash)
 
 
 def _reported(receipt: Receipt) -> tuple[Result, Copy | None]:

@@ -15,6 +15,7 @@ from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster_node.state.commands import Command, Start
+from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
@@ -119,7 +120,15 @@ class Completion:
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
         return PublishRequest(
-            task.id, task.attempt, task.spec.dir, content, self._seeds(task), name, files, task.spec.checksum
+            task.id,
+            task.attempt,
+            task.spec.dir,
+            content,
+            self._seeds(task),
+            name,
+            files,
+            task.spec.checksum,
+            files_hash(task.spec),
         )
 
     def _seeds(self, task: Task) -> bool:

@@ -384,7 +384,9 @@ class Worker:
         for command, outcome in outcomes:
             if isinstance(outcome, Refusal):
                 log.info("command rejected", task=command.task, reason=to_text(outcome.detail))  # type: ignore[union-attr]
-                if isinstance(command, CompleteEarlier):
+                if isinstance(command, CompleteEarlier) or (
+                    isinstance(command, Complete) and outcome.code == "conflict"
+                ):
                     self._staging.mark_rejected(command.task)
             elif isinstance(command, Complete):
                 self._completion_rate = self._completion_rate.updated(1, _now())

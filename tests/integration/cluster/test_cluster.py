@@ -30,12 +30,12 @@ async def check_hash(cluster: Cluster, task: dict[str, Any], digest: str) -> Non
 
 
 def published(cluster: Cluster) -> list[str]:
-    """Return every file in the nodes' download folders, including staging folders but not the folder marker."""
+    """Return every file in the nodes' download folders, including staging folders but not markers and manifests."""
     return [
         str(Path(folder, name).relative_to(node.downloads))
         for node in cluster.nodes
         for folder, _, names in os.walk(node.downloads)  # skips folders that vanish meanwhile
-        if Path(folder).name != ".ariacluster"
+        if Path(folder).parts[-2:] not in ((".ariacluster", "folder"), (".ariacluster", "manifests"))
         for name in names
     ]
 
@@ -149,7 +149,9 @@ async def test_leader_killed_while_downloads_run(tmp_path: Path) -> None:
         [task] = await cluster.finished([back])
         await check_hash(cluster, task, extra.sha256)
         assert task["worker_name"] == leader.name
-        await until(lambda: not list((leader.downloads / ".ariacluster").glob("*/*")), "no junk is left", timeout=10)
+        await until(
+            lambda: not list((leader.downloads / ".ariacluster").glob("?" * 16 + "/*")), "no junk is left", timeout=10
+        )
 
 
 async def test_all_restarted_at_once(tmp_path: Path) -> None:

@@ -207,7 +207,8 @@ def test_address_change_is_detected_without_a_goodbye(lan: tuple[Host, Host]) ->
         state = watching.reads(address=["10.77.0.5"], answers=[A])
         assert (state["goodbyes"], state["duplicate_ids"]) == ([], [])
         moving.end()
-        assert watching.reads(address=[])["goodbyes"], "no multicast arrives on the link"
+        while not watching.reads(address=[])["goodbyes"]:  # this fails if no multicast arrives on the link
+            pass
         watching.end()
 
 

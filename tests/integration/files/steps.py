@@ -1,6 +1,7 @@
 """What a user does with tasks, nodes and disks."""
 
 import asyncio
+import mmap
 import os
 import secrets
 from base64 import b64encode
@@ -168,6 +169,18 @@ def edit(path: Path, *, keep_time: bool = False) -> bytes:
     later_ns = 0 if keep_time else 10 * 10**9
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns + later_ns))
     return path.read_bytes()
+
+
+async def rot(node: Node, task: Any, path: Path) -> bytes:
+    """Change a bit of the task's file without a trace, like a faulty disk. Return the new content."""
+    # Only the first write to a mapped page changes the file's times.
+    with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:  # noqa: ASYNC230
+        before = os.fstat(file.fileno())
+        mapped[-1] = mapped[-1]
+        os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
+        assert not (await verify(node, task))["damaged"]
+        mapped[-1] ^= 1
+        return mapped[:]
 
 
 async def run(*command: str | Path) -> str:

@@ -157,3 +157,35 @@ async def test_download_that_finishes_twice_leaves_no_unlisted_file(cluster: Clu
     assert holders(await task_when(alone, task, lists_all_files, "the file is listed or deleted"))
     await delete(leader, task)
     await gone(*(node.downloads / "twice.bin" for node in cluster.nodes))
+
+
+async def test_file_that_two_folders_show_is_no_proof_for_itself(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    task = await download(a, web.put("/alias", b"content"), dir="alias")
+    await copy(task, a, b)
+    async with mounted(b.downloads / "alias", "--bind", a.downloads / "alias"):
+        await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name})
+        await task_when(a, task, lambda found: len(found["locations"]) == 1, "the move has ended")
+        assert await read(b, f"/tasks/{task['id']}/files/1") == (200, b"content")
+
+
+async def test_old_task_spares_new_file_on_a_disk_of_two_folders(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
+    a, b, _ = cluster.nodes
+    url = web.url("/bytes/1000/film", modified="Wed, 01 Jan 2020 12:00:00 GMT")
+    async with mounted(a.downloads / "nas", "--bind", tmp_path), mounted(b.downloads / "nas", "--bind", tmp_path):
+        old = await download(a, url, dir="nas", options={"remote-time": "true"})
+        (tmp_path / "film").unlink()
+        await download(b, url, dir="nas", options={"remote-time": "true"}, force=True)
+        await delete(a, old)
+        await catch_up(a, web)
+        assert user_files(tmp_path) == {"film": web.body(url)}
+
+
+async def test_second_move_to_the_same_node_is_refused(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    task = await download(a, web.put("/twice", b"content"), dir="twice")
+    await copy(task, a, b)
+    (c.downloads / "twice").touch()  # so the first move waits
+    moves = [await a.post(f"/tasks/{task['id']}/move", {"node": c.name, "from": node.name}) for node in (a, b)]
+    assert [status for status, _ in moves] == [200, 409]
+    await delete(a, task)

@@ -301,3 +301,35 @@ async def test_file_keeps_its_time_if_publishing_it_fails_at_first(cluster: Clus
     (b.downloads / "blocked").unlink()
     await completed(a, task)
     assert (b.downloads / "blocked/old").stat().st_mtime == 1_600_000_000
+
+
+async def test_files_published_before_an_edit_do_not_complete_the_task(cluster: Cluster, web: Origin) -> None:
+    """Their node has no majority when it publishes them, and is killed before it can report them."""
+    a, b, c = cluster.nodes
+    urls = [web.url(f"/bytes/100000/late{number}") for number in range(2)]
+    for url in urls:
+        web.throttle(url, 1000)
+    moved, checked = tasks = [await add(c, url, dir="unsorted", max_attempts=2) for url in urls]
+    for task in tasks:
+        await task_when(c, task, lambda found: found["status"] == "downloading", "it runs")
+    await a.kill()
+    await b.kill()
+    await until(lambda: _has_no_leader(c), "the node has no leader", timeout=PATIENCE_S)
+    for url in urls:
+        web.throttle(url, None)
+    await until(lambda: len(user_files(c.downloads / "unsorted")) == 2, "both are published", timeout=PATIENCE_S)
+    await c.kill()
+    for node in (a, b):
+        await node.start("--no-mdns")
+    await asyncio.gather(a.ready(), b.ready())
+    await ask(a, "PATCH", f"/tasks/{moved['id']}", {"dir": "sorted"})
+    await ask(a, "PATCH", f"/tasks/{checked['id']}", {"checksum": "sha-256=" + "0" * 64})
+    await restart(cluster, c)
+    await completed(c, moved)
+    assert user_files(c.downloads / "sorted") == {"late0": web.body(urls[0])}
+    await gone(c.downloads / "unsorted/late0")
+    await task_when(c, checked, lambda found: found["status"] == "failed", "the checksum has failed it")
+
+
+async def _has_no_leader(node: Node) -> bool:
+    return not (await node.get("/cluster"))[1]["leader"]

@@ -31,6 +31,7 @@ from tests.integration.files.steps import (
     run,
     share,
     stored_on,
+    task_when,
     user_files,
     verify,
 )
@@ -241,6 +242,7 @@ async def test_edit_that_keeps_the_time_is_noticed_on_every_disk(cluster: Cluste
     edited = edit(node.downloads / dir / "song", keep_time=True)
     await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": node.name})
     await gone(a.downloads / dir / "song")
+    await task_when(node, task, lambda found: len(found["locations"]) == 1, "the move has ended")
     assert user_files(node.downloads / dir) == {"song": edited, "song.1": good}
     edited_too = edit(node.downloads / dir / "song.1", keep_time=True)
     assert (await read(node, f"/tasks/{task['id']}/files/1"))[0] == 409
@@ -249,7 +251,7 @@ async def test_edit_that_keeps_the_time_is_noticed_on_every_disk(cluster: Cluste
 
 @pytest.mark.parametrize(
     ("first", "second", "is_renamed"),
-    [("exfat/Films", "exfat/films", False), ("films", "movies", False), ("shows", "shows", True)],
+    [("exfat/Films", "exfat/films", False), ("clips", "videos", False), ("shows", "shows", True)],
 )
 async def test_path_has_one_owner_however_it_is_spelled(
     cluster: Cluster, web: Origin, first: str, second: str, is_renamed: bool

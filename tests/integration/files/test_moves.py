@@ -17,8 +17,10 @@ from tests.integration.files.steps import (
     holders,
     read,
     restart,
+    rot,
     stored_on,
     user_files,
+    verify,
 )
 from tests.support import nodes
 from tests.support.folders import files_in
@@ -102,3 +104,22 @@ async def test_move_survives_kills_of_receiver_and_sender(cluster: Cluster, web:
         {"large": content},
         len(content),
     )
+
+
+async def test_damage_that_one_node_finds_is_known_to_all_in_its_folder(cluster: Cluster, web: Origin) -> None:
+    a = cluster.nodes[0]
+    task = await download(a, web.put("/rotten", b"content"))
+    await rot(a, task, a.downloads / "rotten")
+    assert not holders(await verify(a, task))
+    assert [(await read(node, f"/tasks/{task['id']}/files/1"))[0] for node in cluster.nodes] == [409] * 3
+
+
+async def test_move_reads_the_copy_that_is_there_already(cluster: Cluster, web: Origin) -> None:
+    a, b, c = cluster.nodes
+    task = await download(a, web.put("/reread", b"content"), dir="reread")
+    await ask(a, "POST", f"/tasks/{task['id']}/copy", {"node": c.name})
+    await stored_on(task, a, b, c)
+    rotten = await rot(a, task, c.downloads / "reread/reread")
+    await ask(a, "POST", f"/tasks/{task['id']}/move", {"node": c.name, "from": a.name})
+    await gone(a.downloads / "reread/reread")
+    assert user_files(c.downloads / "reread") == {"reread": rotten, "reread.1": b"content"}

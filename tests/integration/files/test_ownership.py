@@ -14,6 +14,7 @@ from tests.integration.files.steps import (
     LARGE,
     SHARED_NODES,
     SMALL,
+    add,
     ask,
     catch_up,
     completed,
@@ -210,3 +211,17 @@ async def test_file_is_not_reused_against_checksum_of_new_task(cluster: Cluster,
     web.put("/checked.bin", b"right")
     await download(c, url, checksum=f"sha-256={web.sha256(url)}")
     assert content_of(c.downloads / "checked.bin") == b"right"
+
+
+async def test_file_is_not_reused_after_the_cookie_was_edited(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    web.put("/edited.pdf", b"alice")
+    url = web.url("/edited.pdf", etag="", modified="Wed, 01 Jan 2020 12:00:00 GMT")
+    await download(a, url, headers=["Cookie: user=alice"])
+    task = await add(b, url, headers=["Cookie: user=alice"], paused=True)
+    assert task["source"]
+    await ask(b, "PATCH", f"/tasks/{task['id']}", {"headers": ["Cookie: user=bobby"]})
+    web.put("/edited.pdf", b"bobby")
+    await ask(b, "POST", f"/tasks/{task['id']}/resume")
+    await completed(b, task)
+    assert (b.downloads / "edited.pdf").read_bytes() == b"bobby"

@@ -1,7 +1,6 @@
 """The digests decide whether a file is intact. Its attributes and the index of its folder are only caches."""
 
 import asyncio
-import mmap
 import os
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from tests.integration.files.steps import (
     holders,
     read,
     restart,
+    rot,
     stored_on,
     user_files,
     verify,
@@ -64,14 +64,7 @@ async def test_verify_finds_and_repairs_damage_that_changes_no_attribute(cluster
     task = await download(a, url, dir="rotten")
     await copy(task, a, b)
     await ask(a, "PATCH", f"/tasks/{task['id']}", {"copies": 2})
-    # Only the first write to a mapped page changes the file's times, so the second one is like a fault of the disk.
-    with (folder / "rotten.bin").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
-        before = os.fstat(file.fileno())
-        mapped[-1] = mapped[-1]
-        os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
-        assert not damaged_on(await verify(a, task))
-        mapped[-1] ^= 1
-        rotten = mapped[:]
+    rotten = await rot(a, task, folder / "rotten.bin")
 
     await verify(a, task)
     await until((folder / "rotten.1.bin").exists, "the repair arrives", timeout=PATIENCE_S)

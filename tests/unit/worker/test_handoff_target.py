@@ -15,6 +15,7 @@ from ariacluster_node.files import peer_transfers
 from ariacluster_node.files.copy_work import MAX_TRANSFERS
 from ariacluster_node.state.commands import Assign, Cancel, Move, Release, SetNodeLimits, Submit, Unregister
 from ariacluster_node.storage import transfer
+from ariacluster_node.storage.interface import BLOCK_BYTES
 from ariacluster_node.worker import handoff, health
 from ariacluster_node.worker import worker as worker_module
 from tests.support.fakes.download_storage import MemoryIncoming, MemorySource
@@ -303,7 +304,10 @@ async def test_slow_network_does_not_abandon_transfer(
     assert target.storage.staging[A]["f"] == b"0123456789" * 20
 
 
-async def test_two_transfers_run_and_others_wait(site: FakeSite, peers: FakePeerClient) -> None:
+async def test_two_transfers_run_and_others_wait(
+    site: FakeSite, peers: FakePeerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transfer, "SLOW_S", 60)
     source, target, _ = await site.up("abc")
     read, reading, go = peers.read_data, set[str](), asyncio.Event()
 
@@ -316,7 +320,7 @@ async def test_two_transfers_run_and_others_wait(site: FakeSite, peers: FakePeer
     await site.commit(SetNodeLimits(source.me.id, NodeLimits(slots=3)))
     async with working(source, target):
         for task_id in (A, B, C):
-            await begun(site, source, task_id)
+            await begun(site, source, task_id, bytes(BLOCK_BYTES + 1))
         await site.commit(*(hand(task_id, target) for task_id in (A, B, C)))
         await until(lambda: sum(bool(one.total) for one in target.worker.progress().values()) == 3 and len(reading) > 1)
         await turns()
