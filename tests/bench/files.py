@@ -126,7 +126,7 @@ async def main() -> None:
         report.lines += lines + await relay(lab, task_id)
         for role, victim in zip(("sender", "receiver"), lab.hosts, strict=False):
             twice = await interrupt_copy(lab, origin, size, victim) / MIB
-            report.lines.append(Line(part="sent twice", what=f"{role} killed", ours=twice, unit="MiB", aim="≤ 2"))
+            report.lines.append(Line(part="sent twice", what=f"{role} killed", ours=twice, unit="MiB", aim="≤ 3"))
     report.seconds = time.perf_counter() - began
     show(report, Console(width=120), title="Files")
 

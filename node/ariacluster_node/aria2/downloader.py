@@ -318,7 +318,7 @@ class Aria2Downloader:
                 with self._guard(download.gid):
                     if new := gateway_jobs.addresses_to_split(running.job, download, running.gateway) - running.split:
                         running.split |= new
-                        calls.append(gateway_jobs.split_call(running.job, new))
+                        calls.append(gateway_jobs.split_call(running.job, new, download.total))
         if calls:
             await self._supervisor.rpc.multicall(calls)
 

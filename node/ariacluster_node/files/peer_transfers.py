@@ -26,9 +26,9 @@ RETRY_DELAY_S = 0.2
 NOT_READY_S = 10.0
 """Seconds to wait for a node that has not applied the same log entries yet, or is moving the files into place."""
 
-UPSTREAM_S, UPSTREAM_HOP_S = 1.0, 0.3
+UPSTREAM_S, UPSTREAM_HOP_S = 1.0, 0.5
 """Seconds to wait for a piece from the node before this one in a chain, and what each node before that adds. A slower one is
-passed over for as long, and then for twice as long each time."""
+passed over for as long, and then for twice as long each time, unless the other senders are not much faster."""
 
 MAX_PASS_OVER_S = 300.0
 
@@ -62,6 +62,8 @@ class PeerSource:
         self._failed_at: dict[str, float] = {}
         self._passed_over: dict[str, tuple[float, float]] = {}
         """Until when (loop time) a node of the chain is left out, and for how long that was."""
+        self._direct_s = 0.0
+        """Seconds that the last piece took which did not come through the chain."""
 
     async def listing(self) -> Listing:
         async def ask(address: str, ref: FilesRef) -> Listing:
@@ -77,7 +79,7 @@ class PeerSource:
             one for one in self._upstream() if self._is_trusting and self._passed_over.get(one.id, (0,))[0] < _now()
         ]
         if chain:
-            nearest, timeout = chain[0], UPSTREAM_S + UPSTREAM_HOP_S * len(chain)
+            nearest, timeout = chain[0], max(UPSTREAM_S, 2 * self._direct_s) + UPSTREAM_HOP_S * len(chain)
             ref = self._locate()[0]._replace(kind=FilesKind.ARRIVING)
             try:
                 async with asyncio.timeout(timeout):
@@ -93,7 +95,14 @@ class PeerSource:
                 address, ref._replace(kind=FilesKind.SUSPECT) if is_suspect else ref, number, offset, length
             )
 
-        return await self._ask(ask)
+        began = _now()
+        data = await self._ask(ask)
+        self._direct_s = _now() - began
+        if (
+            self._direct_s > UPSTREAM_S
+        ):  # nodes that leave the chain share the sender's link, which slows down all of them
+            self._passed_over.clear()
+        return data
 
     async def digests(self, number: int, first: int) -> bytes:
         return await self._ask(lambda address, ref: self._peers.fetch_digests(address, ref, number, first))
