@@ -37,6 +37,12 @@ def is_finished(task: TaskResource) -> bool:
     return task.status in FINAL_STATES and not (task.status == TaskState.COMPLETED and task.delivering)
 
 
+def _has_failed(task: TaskResource) -> bool:
+    if task.status == TaskState.COMPLETED:
+        return task.reason_code == "copy.too_few" or bool(task.transfers and not task.locations)
+    return task.status in FINAL_STATES
+
+
 def milestone(task: TaskResource) -> tuple[object, ...]:
     """Return the parts of a task whose changes are worth a line: state, node, attempt, and what its files wait for."""
     obstacles = [(one.node, one.reason) for one in task.transfers if one.reason]
@@ -86,9 +92,8 @@ class Watch:
 
     @property
     def failed(self) -> bool:
-        """Whether any task failed, was canceled or was removed."""
-        unsuccessful = (TaskState.FAILED, TaskState.CANCELED)
-        return bool(self.gone) or any(task.status in unsuccessful for task in self.tasks.values())
+        """Whether any task failed, was canceled or was removed, or can't get the copies that it should have."""
+        return bool(self.gone) or any(map(_has_failed, self.tasks.values()))
 
     async def refresh(self) -> tuple[list[TaskResource], list[TaskResource]]:
         """Request the tasks once; return those that changed and those that were removed."""

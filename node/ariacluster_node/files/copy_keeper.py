@@ -187,7 +187,9 @@ class CopyKeeper:
         if ref.kind is FilesKind.PROVEN:
             try:
                 await self.work.prove(ref)
-            except AriaClusterError:
+            except (
+                BaseException
+            ):  # also if the other node gives up: a check that goes on here makes the next proof quick
                 on_fault()
                 raise
         return StoredSource(self._files, ref.version, on_fault, is_suspect=ref.kind is FilesKind.SUSPECT)

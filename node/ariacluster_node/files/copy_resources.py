@@ -67,6 +67,8 @@ class CopyResources:
         view, reason = self._nodes[member.id].view, ("" if copy.job else copy.error) or copy.damage
         if member.folder_away:
             reason = message("file_error.folder_away", node=member.name)
+        elif copy.surplus and not reason and not any(one.state in HAS_FILES for one in task.copies if one is not copy):
+            reason = "copy.last"
         files = task.files_in(copy)
         depth = task.spec.dir.count("/") + 2 if task.spec.dir else 1
         tops = {"/".join(file.path.split("/")[:depth]) for file in files}

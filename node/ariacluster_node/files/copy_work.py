@@ -272,7 +272,11 @@ class CopyWork:
         if doubted := next((file for number, file in files.items() if file.is_doubted and number not in faults), None):
             raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
         kept, proof = await self._proof(task, others, own, arrivals)
-        await self._replica.change(DropCopy(task.id, copy.folder, kept))
+        try:
+            await self._replica.change(DropCopy(task.id, copy.folder, kept))
+        except NotFound:  # the task has been removed, see `drop_removed`
+            if not arrivals.keys() >= set(kept):
+                raise
         await self.delete(task.id, task.result.manifest, proof)
         await self._files.from_manifests(
             lambda manifests: manifests.forget([task.result.manifest] if task.result else [])

@@ -121,10 +121,13 @@ def needs_download(task: Task, folders: Folders) -> bool:
 
 
 def without_files(state: ClusterState, task: Task) -> Task:
-    """Return a task as it downloads its files again: on any node, if it was pinned to one that is gone."""
+    """Return a task as it downloads its files again: on any node, if it was pinned to one that is gone. A move or
+    copy that waits for them goes on."""
     can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
     spec = task.spec if can_run else replace(task.spec, node=None)
-    return replace(task, spec=spec, result=None, copies=(), delivery_due=False, source="", validator="")
+    asked = (copy for copy in task.copies if copy.job is CopyJob.USER)
+    jobs = tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
+    return replace(task, spec=spec, result=None, copies=jobs, delivery_due=False, source="", validator="")
 
 
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:

@@ -191,3 +191,23 @@ async def test_verify_names_copy_that_cannot_be_checked(cluster: Cluster, web: O
     finally:
         await c.start("--no-mdns")
         await cluster.whole()
+
+
+async def test_watch_fails_if_a_copy_cannot_be_made(cluster: Cluster, web: Origin) -> None:
+    ran = await cli(cluster.nodes[0], "add", web.put("/too-few", b"content"), "--copies", "4", "--watch")
+    assert ran.code == 1, ran
+
+
+async def test_move_of_incomplete_folder_fails_its_watch_and_goes_on_after_retry(cluster: Cluster, web: Origin) -> None:
+    a, b, _ = cluster.nodes
+    files = {"Show/a.mkv": b"film", "Show/z.nfo": b"notes"}
+    task = await steps.completed(a, await steps.add_metalink(a, web, files, dir="incomplete"))
+    (a.downloads / "incomplete/Show/z.nfo").unlink()
+    await steps.ask(a, "POST", f"/tasks/{task['id']}/move", {"node": b.name})
+    assert (await cli(a, "task", "watch", task["id"])).code == 1
+    await steps.ask(a, "POST", f"/tasks/{task['id']}/retry")
+    await steps.stored_on(task, b)
+    assert steps.user_files(b.downloads / "incomplete") == files
+    await until(
+        lambda: not steps.user_files(a.downloads / "incomplete"), "the source is empty", timeout=steps.PATIENCE_S
+    )
