@@ -108,7 +108,8 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         )
 
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
-        spec = FileSpec(file.name, file.size, file.checksum is not None, key=file.name)
+        # The link may lead to a file of this name later, which must not continue the bytes from the Metalink's mirrors.
+        spec = FileSpec(file.name, file.size, file.checksum is not None, key=f"metalink/{file.name}")
         torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))
