@@ -37,7 +37,10 @@ WARM_UP_S = 1.5
 """A new connection runs freely for this long, so that the download's speed shows whether it adds anything."""
 
 FIRST_DELAY_S = 2.0
-"""The other connections stop for this long at first. They leave no bandwidth until their socket buffers are full."""
+"""The other connections stop for at least this long at first. They leave no bandwidth until their socket buffers are full."""
+
+SOCKET_BUFFER_BYTES = 1024 * 1024
+"""About what a stopped connection still receives. On a slow link, the first delay lasts until all have received this much."""
 
 MAX_DELAY_S = 10.0
 """Longest wait between two blocks, below the timeouts of aria2 and of servers."""
@@ -130,7 +133,10 @@ class Steering:
 
     def _steer(self, duration_s: float) -> None:
         if (now := time.monotonic()) > self._ends_at:
-            self._top_speed, self._spent_until = 0, now + FIRST_DELAY_S if self.speed else 0.0
+            self._top_speed, self._spent_until = 0, 0.0
+            if self.speed:
+                filling_s = len(self._streams) * SOCKET_BUFFER_BYTES / self.speed
+                self._spent_until = now + min(max(FIRST_DELAY_S, filling_s), MAX_DELAY_S)
         self._top_speed, self._ends_at = max(self.speed, self._top_speed), max(self._ends_at, now + duration_s)
 
     def _spend(self, length: int) -> None:
