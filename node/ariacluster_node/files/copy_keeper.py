@@ -187,9 +187,8 @@ class CopyKeeper:
         if ref.kind is FilesKind.PROVEN:
             try:
                 await self.work.prove(ref)
-            except (
-                BaseException
-            ):  # also if the other node gives up: a check that goes on here makes the next proof quick
+            except BaseException:
+                # If the other node has given up waiting, the check goes on here and makes its next proof quick.
                 on_fault()
                 raise
         return StoredSource(self._files, ref.version, on_fault, is_suspect=ref.kind is FilesKind.SUSPECT)

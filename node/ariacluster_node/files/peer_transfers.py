@@ -98,9 +98,8 @@ class PeerSource:
         began = _now()
         data = await self._ask(ask)
         self._direct_s = _now() - began
-        if (
-            self._direct_s > UPSTREAM_S
-        ):  # nodes that leave the chain share the sender's link, which slows down all of them
+        # Nodes that leave the chain share the sender's link, which slows down all of them.
+        if self._direct_s > UPSTREAM_S:
             self._passed_over.clear()
         return data
 
