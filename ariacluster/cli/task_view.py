@@ -180,9 +180,9 @@ def reason_text(task: TaskResource) -> str:
 
 def obstacles(task: TaskResource) -> list[str]:
     """Return a sentence for each node that can't get the task's files now."""
-    blocked = (one for one in task.transfers if one.reason)
     if task.reason_code == "copy.too_few":
         return [task.reason]
+    blocked = (one for one in task.transfers if one.reason)
     return [
         to_text(message("copy.waiting", node=one.node.name, reason=one.reason_code or one.reason)) for one in blocked
     ]

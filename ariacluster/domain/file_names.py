@@ -195,7 +195,7 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
 
 
 def folded(path: str) -> str:
-    """Return the same for all paths that a disk may take for one."""
+    """Return a key that is equal for paths that differ only in case or Unicode normalization."""
     return unicodedata.normalize("NFD", path.upper().casefold())
 
 

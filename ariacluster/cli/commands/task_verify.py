@@ -158,9 +158,8 @@ class Verification(Watch):
         if copy.state == CopyState.DAMAGED:
             return "damaged", copy.reason
         if copy.verifying or copy.in_doubt or copy.state in (CopyState.AWAY, CopyState.DROPPING):
-            return "unchecked", copy.reason or (
-                f"{copy.node.name} is offline." if copy.verifying else "It is being deleted."
-            )
+            fallback = f"{copy.node.name} is offline." if copy.verifying else "It is being deleted."
+            return "unchecked", copy.reason or fallback
         finding = self._finding(task, copy)
         return "repaired" if finding else "intact", finding
 

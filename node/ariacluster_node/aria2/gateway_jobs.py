@@ -25,8 +25,8 @@ from ariacluster_node.gateway.peer_tracker import PeerTracker
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.state.retry import BAD_TORRENT
 
-IN_ORDER_BYTES = 512 << 20
-"""A download in order gets a second connection, and one more for each of these, because each delays its copies by one part."""
+BYTES_PER_CONNECTION = 512 << 20
+"""A sequential download gets a second connection, and one more per this many bytes. Each delays its copies by one part."""
 
 CONNECTION_OPTIONS = frozenset({"split", "max-connection-per-server"})
 """A task with one of these options opens all its connections at once."""
@@ -142,7 +142,7 @@ def addresses_to_split(job: Aria2Job, status: Download, download: GatewayDownloa
 
 def split_call(job: Aria2Job, addresses: set[str], total: int) -> Call:
     """Return the call that opens as many connections to these addresses as the job's limits allow. `total`: its bytes."""
-    more = min(SPLIT - 1, 1 + total // IN_ORDER_BYTES) if job.in_order else SPLIT - 1
+    more = min(SPLIT - 1, 1 + total // BYTES_PER_CONNECTION) if job.in_order else SPLIT - 1
     return Call("aria2.changeUri", (job.gid, 1, [], sorted(addresses) * more))
 
 

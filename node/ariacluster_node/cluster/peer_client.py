@@ -61,7 +61,7 @@ FILE_BUFFER = 128 * 1024
 """Bytes of a file that are read ahead for each reader."""
 
 WAKE_BYTES = 128 * 1024
-"""Bytes of a large response that are handled at once, at least."""
+"""Bytes of a large response that the kernel collects before it wakes the event loop."""
 
 DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
 """Long enough for 15 MiB over slow Wi-Fi."""

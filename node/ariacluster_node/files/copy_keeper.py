@@ -45,10 +45,10 @@ FIRST_PAUSE_S, MAX_PAUSE_S = 0.5, 30.0
 """Seconds until failed work is tried again. The pause doubles each time."""
 
 ARRIVAL_S = 5.0
-"""An arrival in another folder replaces a check of that copy if this node learns of it within this many seconds, and acts
-within as many."""
+"""Seconds for which a copy that has just arrived in another folder needs no check. The limit applies twice: until this node
+learns of the arrival, and from then until it acts."""
 
-RARELY_S = 300.0
+IDLE_INTERVAL_S = 300.0
 """Seconds after which a loop runs even if nothing has woken it, because a disk may have recovered."""
 
 REFRESH_S = 2.0
@@ -434,7 +434,7 @@ class CopyKeeper:
 
     async def _obey_removals(self) -> None:
         while True:
-            await self._wake_remover.wait(RARELY_S)
+            await self._wake_remover.wait(IDLE_INTERVAL_S)
             if not self._removed:  # a disk may have been away when the job of its incoming files ended
                 with suppress(AriaClusterError):
                     self.notice(await self._files.incoming_tasks())
@@ -509,7 +509,7 @@ class CopyKeeper:
 
         tried: set[tuple[str, str]] = set()
         while True:
-            await self._wake_hasher.wait(RARELY_S)
+            await self._wake_hasher.wait(IDLE_INTERVAL_S)
             with suppress(AriaClusterError):
                 unhashed = await self._files.from_manifests(Manifests.unhashed)
                 tried.intersection_update(unhashed)  # these have files that are missing or changed

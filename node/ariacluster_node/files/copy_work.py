@@ -110,7 +110,7 @@ class CopyWork:
         copy, faults = task.copy_in(self._files.folder), findings.faults
         away = next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None)
         damage = away or next(iter(faults.values()), None) or (None if findings.files else self._files.unknown())
-        doubts = (message("copy.unsure", name=file.path) for file in findings.files.values() if file.is_doubted)
+        doubts = (message("copy.in_doubt", name=file.path) for file in findings.files.values() if file.is_doubted)
         found = ReportCopy(
             task=task.id,
             folder=self._files.folder,
@@ -190,10 +190,8 @@ class CopyWork:
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
     async def _fetch(self, task_id: str, incoming: Path, numbers: set[int] | None) -> _Fetched:
-        into, known = (
-            IncomingFiles(incoming, self._replica.state.settings.min_free),
-            self._unpublished.pop(task_id, None),
-        )
+        into = IncomingFiles(incoming, self._replica.state.settings.min_free)
+        known = self._unpublished.pop(task_id, None)
         if known and (known.incoming, known.numbers) == (incoming, numbers):
             files = {n: file for n, file in enumerate(known.listing.files, 1) if numbers is None or n in numbers}
             if await into.prepare(files) == {number: file.size for number, file in files.items()}:

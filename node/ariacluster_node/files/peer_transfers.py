@@ -51,7 +51,7 @@ class PeerSource:
         patience: Mapping[type[AriaClusterError], float] | None = None,
     ) -> None:
         self.version = ""
-        """That of the files in the last listing."""
+        """The version of the files in the last listing."""
         self.error: AriaClusterError | None = None
         """The last error that this source has raised."""
         self._peers = peers
@@ -63,7 +63,7 @@ class PeerSource:
         self._passed_over: dict[str, tuple[float, float]] = {}
         """Until when (loop time) a node of the chain is left out, and for how long that was."""
         self._direct_s = 0.0
-        """Seconds that the last piece took which did not come through the chain."""
+        """Duration in seconds of the last read that bypassed the chain."""
 
     async def listing(self) -> Listing:
         async def ask(address: str, ref: FilesRef) -> Listing:

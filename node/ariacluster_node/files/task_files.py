@@ -156,7 +156,7 @@ class TaskFiles:
             _check_number(task, index, task.result.file_count)
             async with self._checking(task):
                 stored = await self._stored_files.open(task.result.manifest, index)
-            if not stored.is_sure:
+            if not stored.matches_fingerprint:
                 self._keeper.notice([task.id])
             return FileContent(
                 stored.entry.path.rsplit("/", 1)[-1], stored.entry.size, stored.entry.modified, etag, stored

@@ -1,11 +1,9 @@
 """Handlers of the commands about finished files, and what other commands do to them. See `task_commands`."""
 
 from collections.abc import Callable, Iterable
-from hashlib import blake2b
 from itertools import islice
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
@@ -48,6 +46,7 @@ from ariacluster_node.state.file_locations import (
     folders_of,
     is_delivered,
     may_drop,
+    short_hash,
     target_folders,
 )
 
@@ -97,8 +96,7 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
 
 def files_hash(spec: TaskSpec) -> int:
     """Return a hash, never 0, of the fields that say which files a task must have, and where."""
-    fields = msgspec.msgpack.encode((spec.checksum, spec.dir, spec.out, spec.options.get("select-file")))
-    return int.from_bytes(blake2b(fields, digest_size=7).digest()) + 1
+    return short_hash((spec.checksum, spec.dir, spec.out, spec.options.get("select-file"))) + 1
 
 
 def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
@@ -121,8 +119,8 @@ def needs_download(task: Task, folders: Folders) -> bool:
 
 
 def without_files(state: ClusterState, task: Task) -> Task:
-    """Return a task as it downloads its files again: on any node, if it was pinned to one that is gone. A move or
-    copy that waits for them goes on."""
+    """Return the task without its files, ready to download them again. It keeps the moves and copies that a user has
+    asked for, and loses its pin to a node that is gone."""
     can_run = any(member.may_run(task.spec.node, ()) for member in state.members.values())
     spec = task.spec if can_run else replace(task.spec, node=None)
     asked = (copy for copy in task.copies if copy.job is CopyJob.USER)
@@ -265,13 +263,8 @@ def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -
 def _verify(state: ClusterState, task: Task, _command: Verify, at: int) -> Outcome:
     if task.result is None:
         return Refusal("invalid_transition", message("file_error.none", name=name_of(task), state=task.state))
-    state.put(
-        _with_all(
-            task,
-            (replace(copy, verify=copy.state not in (CopyState.WANTED, CopyState.DROPPING)) for copy in task.copies),
-            at,
-        )
-    )
+    copies = (replace(copy, verify=copy.state not in (CopyState.WANTED, CopyState.DROPPING)) for copy in task.copies)
+    state.put(_with_all(task, copies, at))
     return None
 
 

@@ -98,9 +98,14 @@ def differing_paths(result: Result, paths: Sequence[str]) -> dict[int, str] | No
     return {number: path for number, (file, path) in pairs if path != file.path} or None
 
 
+def short_hash(value: object) -> int:
+    """Return a 56-bit hash of the value's MessagePack encoding, which is the same on every node."""
+    return int.from_bytes(blake2b(msgspec.msgpack.encode(value), digest_size=7).digest())
+
+
 def copy_hash(copy: Copy | None) -> int:
     """Return a hash that changes with the copy."""
-    return int.from_bytes(blake2b(msgspec.msgpack.encode(copy), digest_size=7).digest())
+    return short_hash(copy)
 
 
 def stored_bytes(task: Task, folders: Folders) -> int:

@@ -74,7 +74,7 @@ class FinishedDownloads:
         return self.receipts_of([task_id]).get(task_id)
 
     def receipts_of(self, task_ids: Sequence[str]) -> dict[str, Manifest]:
-        """The same for many tasks, by id."""
+        """Like `receipt_of`, for many tasks. Return the manifests by task id."""
         own = [head for head in self._manifests.heads_of(*task_ids) if head.downloader == self._folder.staging.name]
         return {head.task: manifest for head in own if (manifest := self._manifests.get(head.id))}
 
@@ -87,7 +87,7 @@ class FinishedDownloads:
         self._copied.pop(task_id, None)
 
     def remove_mark(self, task_id: str) -> None:
-        """Let the download count as incomplete."""
+        """Remove the mark that says that the download is complete."""
         with suppress(FileNotFoundError, NotADirectoryError):
             os.unlink(self._folder.of_task(task_id) / _COMPLETE)
 

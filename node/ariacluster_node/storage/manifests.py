@@ -85,7 +85,7 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
     receipt. `content` and `files_hash`: see `PublishRequest`. `stamp` orders its versions. One without files is forgotten.
-    `ignores_case`: its disk does.
+    `ignores_case`: its disk is case-insensitive.
     """
 
     id: str
@@ -193,7 +193,8 @@ class Manifests:
         with self.current():
             self.note(manifest_id, number, seen, fingerprint="", mismatch=mismatch)
             with suppress(OSError):  # the disk may be the cause
-                self.save(list(filter(None, [self.get(manifest_id)])) if seen.fingerprint else [])
+                if seen.fingerprint and (manifest := self.get(manifest_id)):
+                    self.save([manifest])
 
     def save_digests(self, manifest_id: str) -> None:
         """Write the manifest with the digests that the index has got since it was saved."""
@@ -292,7 +293,7 @@ class Manifests:
                 self._query("REPLACE INTO journals VALUES (?, ?)", name, offset)
 
     def _apply(self, lines: list[bytes], writer: str) -> None:
-        """Index the latest version of each manifest. Every statement lets go of Python's global lock, so they are few."""
+        """Index the latest version of each manifest. Use few statements, because each one releases the GIL."""
         latest: dict[str, tuple[Manifest, int]] = {}
         for line in lines:
             with suppress(ValueError, msgspec.MsgspecError):  # empty, or cut short by a crash

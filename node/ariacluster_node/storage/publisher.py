@@ -272,7 +272,7 @@ def _checked(path: str) -> str:
 
 
 class _Permissions(NamedTuple):
-    """What a file gets if it is created in a folder. `setgid`: the bit that its folders get."""
+    """The group and ACL that new files inherit from a folder. `setgid`: the mode bit that new subfolders inherit."""
 
     group: int
     setgid: int
@@ -289,7 +289,7 @@ class _Permissions(NamedTuple):
         return cls(status.st_gid if setgid else os.getegid(), setgid, acl) if is_special else None
 
     def apply(self, source: Path) -> None:
-        """Give them to a file or a tree, as far as this user may."""
+        """Apply the permissions to a file or a tree, as far as this user is allowed to."""
         for path in (source, *source.rglob("*")) if source.is_dir() else (source,):
             with suppress(OSError):
                 os.chown(path, -1, self.group)

@@ -120,7 +120,7 @@ def fingerprint_of(status: os.stat_result) -> str:
 
 
 def set_owner(path: Path, manifest_id: str) -> None:
-    """Note in an extended attribute which download a file is, if its disk has those. Two downloads of one link may have the
+    """Record the file's manifest in an extended attribute, if the disk supports that. Two downloads of one link may have the
     same bytes and time, and symlinks or a disk that two folders share may give their file several paths."""
     with suppress(OSError, AttributeError):  # only Linux has this function
         os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)

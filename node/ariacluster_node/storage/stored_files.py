@@ -110,10 +110,10 @@ class StoredFile(LocalFile):
         self.entry = entry
         self.status = os.fstat(descriptor)
         self.fingerprint = fingerprint_of(self.status)
-        self.is_sure = self.fingerprint == entry.fingerprint
-        self.is_trusted = self.is_sure and _has_ctime(self.status)
-        """Whether its bytes are read without checking them."""
-        self.has_its_time = is_unchanged(self.status, entry.size, entry.modified)
+        self.matches_fingerprint = self.fingerprint == entry.fingerprint
+        self.is_trusted = self.matches_fingerprint and _has_ctime(self.status)
+        """Whether reads may skip the comparison with the digests."""
+        self.matches_mtime = is_unchanged(self.status, entry.size, entry.modified)
         self._changed = changed
         self._block = (-1, b"")
 
@@ -198,8 +198,8 @@ class StoredFiles:
     async def open(self, manifest_id: str, number: int) -> StoredFile:
         """Open a file that is intact as far as it is read. The caller closes it."""
         file = await _read(self.open_now, manifest_id, number)
-        limit = BLOCK_BYTES if file.is_sure else CHECKED_AT_ONCE_BYTES
-        if file.is_trusted or (file.has_its_time and file.entry.size > limit):
+        limit = BLOCK_BYTES if file.matches_fingerprint else CHECKED_AT_ONCE_BYTES
+        if file.is_trusted or (file.matches_mtime and file.entry.size > limit):
             return file
         file.close()
         with suppress(NotReady):
@@ -254,7 +254,7 @@ class StoredFiles:
             try:
                 with closing(self._open(entry)) as file:
                     opened = folder
-                    if not (file.is_sure if depth is Depth.QUICK else file.is_trusted):
+                    if not (file.matches_fingerprint if depth is Depth.QUICK else file.is_trusted):
                         findings.unsure.append(number)
             except AriaClusterError as fault:
                 findings.faults[number] = fault
@@ -274,8 +274,8 @@ class StoredFiles:
             with suppress(FileNotFoundError, NotADirectoryError, NotFound, InvalidInput):
                 if entry.claim:
                     file = StoredFile(open_regular(self._root, entry.path), entry, changed)
-                    may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.has_its_time)
-                    if file.is_sure or (may_be_intact and (reread or file.fingerprint != entry.mismatch)):
+                    may_be_intact = file.status.st_size == entry.size and (entry.is_hashed or file.matches_mtime)
+                    if file.matches_fingerprint or (may_be_intact and (reread or file.fingerprint != entry.mismatch)):
                         return file
                     file.close()
                     fault = self._changed(entry)
@@ -298,12 +298,12 @@ class StoredFiles:
                 if not is_same:
                     break
                 on_read(min(BLOCKS_PER_STEP * BLOCK_BYTES, entry.size - at // DIGEST_BYTES * BLOCK_BYTES))
-            is_doubted = entry.is_doubted or not (file.is_sure or entry.is_hashed)
+            is_doubted = entry.is_doubted or not (file.matches_fingerprint or entry.is_hashed)
             if is_same and is_doubted and entry.checksum:
                 is_same, is_doubted = await self._has_checksum(file), False
             if not await _read(file.is_untouched):
                 raise NotReady("file_error.changing", name=entry.path)
-        if not is_same and file.is_sure:
+        if not is_same and file.matches_fingerprint:
             await _read(self._manifests.note_damage, manifest_id, number, entry, file.fingerprint)
             raise self._changed(entry)
         found: dict[str, Any] = {"fingerprint": file.fingerprint, "mismatch": "", "is_doubted": is_doubted}
@@ -351,7 +351,9 @@ class StoredFiles:
             entry, known = file.entry, len(file.entry.digests) // DIGEST_BYTES
             if entry.is_hashed or known > block:
                 return entry
-            more = block_digests(file.descriptor, entry.size, known, BLOCKS_PER_STEP) if file.is_sure else b""
+            more = (
+                block_digests(file.descriptor, entry.size, known, BLOCKS_PER_STEP) if file.matches_fingerprint else b""
+            )
             if not (more and file.is_untouched()):
                 return None
         self._manifests.note(manifest_id, number, entry, digests=entry.digests + more)
@@ -365,7 +367,7 @@ class StoredFiles:
             yield
             for number in files.keys() - faults.keys() - set(unsure):
                 with suppress(AriaClusterError), closing(self.open_now(manifest_id, number)) as file:
-                    if file.has_its_time:
+                    if file.matches_mtime:
                         self._manifests.note(manifest_id, number, file.entry, fingerprint=file.fingerprint)
             with suppress(OSError):  # other nodes of this folder may need them, too
                 self._manifests.save_digests(manifest_id)
@@ -409,9 +411,9 @@ class StoredFiles:
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
         entry = file.entry
-        if entry.is_doubted or not file.has_its_time:
+        if entry.is_doubted or not file.matches_mtime:
             return False
-        if not file.is_sure:
+        if not file.matches_fingerprint:
             raise NotReady("file_error.changing", name=entry.path)
         if proof and not (entry.is_hashed and entry.digests in proof.contents):
             return False
@@ -482,7 +484,7 @@ class StoredFiles:
         return list(filter(TASK_ID.fullmatch, found))
 
     async def discard_abandoned(self, members: Container[str], removed: Container[str]) -> None:
-        """Delete the unfinished files of `removed` tasks that nodes which are no `members` have left here."""
+        """Delete the unfinished files of `removed` tasks that former members have left here."""
 
         def discard() -> None:
             for own in self._folder.stagings():
@@ -509,7 +511,8 @@ class StoredFiles:
 
 
 def _has_ctime(status: os.stat_result) -> bool:
-    """Disks without one report the modification time. Elsewhere, the rename that publishes a file nearly always comes later."""
+    """Return whether the disk records change times. If not, it reports the modification time instead; otherwise the two
+    nearly always differ, because the rename that publishes a file comes after the last write."""
     return status.st_ctime_ns != status.st_mtime_ns
 
 

@@ -36,7 +36,7 @@ MAX_FILES, MAX_FILE_BYTES, MAX_SEGMENTS = 1_000_000, 1 << 50, 1024
 """Limits of a listing, and of each of its files."""
 
 SLOW_S = 1.0
-"""A transfer that waits this long for a piece leaves its slot to another one, and goes on without."""
+"""A transfer that waits this long for a piece releases its slot and continues without one."""
 
 FOLLOW_S = 0.2
 """Seconds until a running download is asked again how far it is."""

@@ -6,7 +6,6 @@ out the actions; each one brings the actual state closer to the desired one.
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import nullcontext
-from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
@@ -15,6 +14,7 @@ from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 
@@ -23,8 +23,7 @@ def content_hash(spec: TaskSpec) -> int:
     """Return a hash of the fields that decide which files the same links produce."""
     # A new link leads to the same file, but not to the same page.
     links = spec.urls if KEEP_PAGE in spec.options else ()
-    request = msgspec.msgpack.encode((spec.checksum, sorted(spec.options.items()), *links))
-    return int.from_bytes(blake2b(request, digest_size=7).digest()) + 1  # on the disk, 0 stands for no hash
+    return short_hash((spec.checksum, sorted(spec.options.items()), *links)) + 1  # on the disk, 0 stands for no hash
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
