@@ -46,6 +46,9 @@ MIN_RECORDED_BYTES = 256 * 1024
 NEXT_DATE_AFTER_S = 1.1
 """HTTP dates count seconds."""
 
+CLOCK_CHECKS = 2
+"""Further requests in which a date must move to count as a clock. A file that is often replaced can pass one by chance."""
+
 HANG_UP_S = 0.5
 """Time for a server that allows only one connection to notice that the last one is closed."""
 
@@ -436,13 +439,12 @@ class RemoteFile:
         return with_new_validators(kept, await self._admit(mirror, first, seen, ask_again))
 
     async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
-        """Like `_verify`, against one known version. A further request settles a doubt."""
+        """Like `_verify`, against one known version. Further requests settle a doubt."""
         kept = self._versions.get(mirror.key) or replace(seen, size=seen.size or known.size)
         kept = replace(kept, head=kept.head or seen.head or known.head)
         verdict = compare(known, seen)
         if verdict is Verdict.CHECK_DATE:
-            await asyncio.sleep(NEXT_DATE_AFTER_S)
-            if is_clock(known, seen, await ask_again()):
+            if await _sends_clock(known, seen, ask_again):
                 return replace(kept, last_modified="", date=0, is_unsteady=True)
         elif verdict is Verdict.CHECK_HEAD and known.head:
             with_head = seen if seen.head else await ask_again()
@@ -499,6 +501,17 @@ class RemoteFile:
         if self._has_sent or self.name not in self._record.partial_files:
             return GatewayError(retry.RANGE_MISMATCH, "failure.range_mismatch")
         return GatewayError(retry.FILE_CHANGED, message("released.changed", host=name_of_server(mirror.link)))
+
+
+async def _sends_clock(known: Version, seen: Version, ask_again: ReadVersion) -> bool:
+    """Return whether the server sends the current time as the file's date. Raises `GatewayError`."""
+    answers = [seen]
+    for _ in range(CLOCK_CHECKS):
+        await asyncio.sleep(NEXT_DATE_AFTER_S)
+        answers.append(await ask_again())
+        if not is_clock(known, answers):
+            return False
+    return True
 
 
 def _is_metalink(name: str, response: Response) -> bool:

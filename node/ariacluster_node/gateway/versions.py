@@ -2,8 +2,9 @@
 
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum
+from itertools import pairwise
 
 import msgspec
 from msgspec.structs import replace
@@ -15,6 +16,9 @@ MAX_ETAG_CHARS = 200
 
 FRESH_MS = 60_000
 """A more recent date proves little: scripts send the current time, and a file may change twice in a second (8.8.2.2)."""
+
+MAX_ZONE_LAG_MS = 12 * 3_600_000
+"""No time zone is further behind GMT."""
 
 _STRONG = re.compile(r'"[\x21\x23-\x7e]*"')
 _PARTS = re.compile(r'(?:etag:("[^"]*"))? ?(?:date:(.*))?')
@@ -69,7 +73,7 @@ class Verdict(Enum):
     SAME = "same"
     CHANGED = "changed"
     CHECK_HEAD = "the same if the first bytes are: the machines of one site often have their own ETags or dates"
-    CHECK_DATE = "the same if the date moves again: a script sends the current time"
+    CHECK_DATE = "the same if the date keeps moving: a script sends the current time"
 
 
 def version_of(headers: Mapping[str, str], size: int | None, head: str, now: int) -> Version:
@@ -100,7 +104,8 @@ def compare(known: Version, seen: Version) -> Verdict:
     if _differ(known.modified, seen.modified) or (not known.modified and 0 < known.date < seen.modified):
         is_fresh = not (known.strong_date or seen.strong_date)
         # A script that labels its local time as GMT sends dates that seem hours old.
-        return Verdict.CHECK_DATE if is_fresh or _have_one_age(known, seen) else Verdict.CHANGED
+        may_be_local_time = _have_one_age(known, seen) and seen.date - seen.modified < MAX_ZONE_LAG_MS + FRESH_MS
+        return Verdict.CHECK_DATE if is_fresh or may_be_local_time else Verdict.CHANGED
     return Verdict.SAME
 
 
@@ -119,10 +124,10 @@ def with_new_validators(known: Version, seen: Version) -> Version:
     return replace(known, etag=known.etag or seen.etag, last_modified=dated.last_modified, date=dated.date)
 
 
-def is_clock(known: Version, seen: Version, again: Version) -> bool:
-    """Return whether the modification date keeps step with the server's time. That of a file that is replaced doesn't."""
-    has_moved = again.modified > seen.modified and compare(known, again) is Verdict.CHECK_DATE
-    return has_moved and _have_one_age(*(one for one in (known, seen, again) if one.modified))
+def is_clock(known: Version, answers: Sequence[Version]) -> bool:
+    """Return whether the modification date keeps step with the server's time in successive answers, a second or more apart."""
+    has_moved = all(a.modified < b.modified and compare(known, b) is Verdict.CHECK_DATE for a, b in pairwise(answers))
+    return has_moved and _have_one_age(*(one for one in (known, *answers) if one.modified))
 
 
 def _have_one_age(*versions: Version) -> bool:

@@ -123,6 +123,27 @@ async def test_validators_that_come_only_with_a_later_response_count(node: Node)
         await assert_downloads(node, f"{server.url}/f.bin", NEW, options={"split": "1"})
 
 
+async def test_file_that_is_replaced_in_step_with_the_clock_is_not_mixed(node: Node) -> None:
+    """Each of the first requests finds a new version, whose date has the same age, as that of a script would."""
+
+    async def check(case: tuple[int, int]) -> None:
+        count, age_s = case
+        dates: list[str] = []
+
+        async def script(request: Request) -> Response:
+            await asyncio.sleep(1 if len(server.requests) == 2 else 0)  # the date moves on
+            if len(dates) < count:
+                dates.append(formatdate(time.time() - age_s, usegmt=True))
+            response = file(request, OLD if len(dates) == 1 else NEW, {"Last-Modified": dates[-1]}, if_range=False)
+            response.cut = 1_500_000 if len(server.requests) == 1 else None
+            return response
+
+        async with scripted(script) as server:
+            await assert_downloads(node, f"{server.url}/f.bin", NEW, options={"split": "1"})
+
+    await check_all(check, {"three new versions": (3, 0), "older than in any time zone": (100, 86_400)})
+
+
 async def test_doubt_is_settled_with_a_server_that_allows_one_connection(node: Node) -> None:
     async def check(headers: Callable[[int], dict[str, str]]) -> None:
         async def script(request: Request) -> Response:

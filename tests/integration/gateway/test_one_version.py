@@ -35,7 +35,7 @@ SIZE = 4_000_000
 SIGNS = ("size", "strong ETag", "weak ETag", "date", "recent date")
 
 RECENT_GAP_S = 5
-"""A file that is replaced before each of three requests looks like a script that always sends the current time."""
+"""A file that is replaced before each of four requests looks like a script that always sends the current time."""
 
 OPTIONS = {
     "split": ["1", "2", "8"],
