@@ -77,7 +77,7 @@ class Node:
 
     async def aria2c(self) -> psutil.Process:
         """Return the aria2c process. An idle node has none, see `keep_busy`."""
-        [aria2] = [p for p in await self.process.family() if p.pid != self.process.pid and "aria2c" in p.name()]
+        [aria2] = await self.process.descendants(lambda process: "aria2c" in process.name())
         return aria2
 
     @asynccontextmanager

@@ -150,6 +150,15 @@ class Process:
         """Return the program and all its running descendants, including detached ones."""
         return await asyncio.to_thread(self._family)
 
+    async def descendants(self, matches: Callable[[psutil.Process], bool]) -> list[psutil.Process]:
+        """Return the running descendants that match. One that exits meanwhile is left out."""
+        found = []
+        for member in await self.family():
+            with suppress(psutil.NoSuchProcess):
+                if member.pid != self.pid and matches(member):
+                    found.append(member)
+        return found
+
     async def signal_family(self, number: Signals) -> None:
         """Signal the program and all its descendants, to simulate a power cut (SIGKILL) or a hung machine (SIGSTOP)."""
         await asyncio.to_thread(self._signal_family, number)

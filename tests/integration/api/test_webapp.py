@@ -41,7 +41,7 @@ async def shows(node: Node) -> bool:
 
 
 async def webapps(node: Node) -> list[psutil.Process]:
-    return [p for p in await node.process.family() if "ariacluster_ui.main" in " ".join(p.cmdline())]
+    return await node.process.descendants(lambda process: "ariacluster_ui.main" in " ".join(process.cmdline()))
 
 
 def lives(process: psutil.Process) -> bool:
