@@ -112,7 +112,7 @@ class StoredFile(LocalFile):
         self.fingerprint = fingerprint_of(self.status)
         self.matches_fingerprint = self.fingerprint == entry.fingerprint
         self.is_trusted = self.matches_fingerprint and _has_ctime(self.status)
-        """Whether reads may skip the comparison with the digests."""
+        """True if its blocks need no verification when they are read."""
         self.matches_mtime = is_unchanged(self.status, entry.size, entry.modified)
         self._changed = changed
         self._block = (-1, b"")
