@@ -22,7 +22,7 @@ from ariacluster_node.aria2.rpc import Call
 from ariacluster_node.gateway.download import GatewayDownload, Reply, reply_with
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.peer_tracker import PeerTracker
-from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
+from ariacluster_node.gateway.remote_file import CLOCK_CHECKS, ByteRange, FileSpec
 from ariacluster_node.state.retry import BAD_TORRENT
 
 BYTES_PER_CONNECTION = 512 << 20
@@ -51,8 +51,7 @@ class GatewayJob(NamedTuple):
 
 def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     """Register the job's links with the gateway. Blocking. Raises `InvalidInput` for a document that can't be read."""
-    timeout = min(download.session.timeout + TIMEOUT_MARGIN_S, MAX_TIMEOUT_S)
-    options = options_of(job) | {"all-proxy": proxy, "timeout": str(timeout)}
+    options = options_of(job) | {"all-proxy": proxy}
     for name in ("bt-tracker", "bt-exclude-tracker"):
         if name in options:
             options[name] = ",".join(download.add_link(link.strip()) for link in options[name].split(","))
@@ -75,6 +74,9 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
     if download.ftp_links and all(map(download.session.trusts, download.ftp_links)):
         options |= {name: job.options[name] for name in ("ftp-user", "ftp-passwd") if name in job.options}
         download.has_ftp_login = "ftp-user" in options or "ftp-passwd" in options
+    # The gateway may wait for several responses before it answers aria2. Only aria2 notices a stalled FTP transfer.
+    responses = 1 if download.ftp_links else 1 + CLOCK_CHECKS
+    options["timeout"] = str(min(responses * download.session.timeout + TIMEOUT_MARGIN_S, MAX_TIMEOUT_S))
     return prepared
 
 
@@ -108,8 +110,7 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         )
 
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
-        # The link may lead to a file of this name later, which must not continue the bytes from the Metalink's mirrors.
-        spec = FileSpec(file.name, file.size, file.checksum is not None, key=f"metalink/{file.name}")
+        spec = FileSpec(file.name, file.size, file.checksum is not None, is_listed=True)
         torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))

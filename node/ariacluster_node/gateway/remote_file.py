@@ -79,18 +79,18 @@ class FileSpec(NamedTuple):
     """The facts about a file before its first response.
 
     `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
-    verifies the content. `key`: a Metalink lists the file, which has this name in the version record.
+    verifies the content. `is_listed`: a Metalink lists the file.
     """
 
     name: str = ""
     size: int = 0
     has_checksum: bool = False
-    key: str = ""
+    is_listed: bool = False
 
     @property
     def listed_size(self) -> int:
         """The size if it is binding, which that of a Metalink is; else 0."""
-        return self.size if self.key else 0
+        return self.size if self.is_listed else 0
 
 
 @dataclass
@@ -159,8 +159,8 @@ class RemoteFile:
         """Those of the bytes that aria2 has. They are looked up when the first response has settled the name."""
         self._is_named = self._has_sent = False
         # If a Metalink lists another size than before, aria2 gives up without a request.
-        sizes = {one.size for one in record.versions.get(spec.key, {}).values()}
-        if spec.size and spec.name in record.partial_files and sizes - {0, spec.size}:
+        sizes = {one.size for one in record.versions.get(spec.name, {}).values()}
+        if spec.listed_size and spec.name in record.partial_files and sizes - {0, spec.size}:
             self.change = self._changed(Mirror(links[0] if links else ""))
 
     @property
@@ -334,15 +334,16 @@ class RemoteFile:
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         seen = replace(seen, links=key_of(self._session.links), server=name_of_server(mirror.link))
+        seen = replace(seen, is_listed=self._spec.is_listed, has_checksum=self._spec.has_checksum)
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
-            if self._spec.key or seen.size >= MIN_RECORDED_BYTES:
-                await self._record.save(self._spec.key or self.name, self._versions)
+            if self._spec.is_listed or seen.size >= MIN_RECORDED_BYTES:
+                await self._record.save(self.name, self._versions)
 
     def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
         """Name the file as a browser does, and look up the version of its partial data."""
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
-        if not (self._spec.key or self._spec.has_checksum) and _is_metalink(name, response):
+        if not (self._spec.is_listed or self._spec.has_checksum) and _is_metalink(name, response):
             # The node recognizes it by this name. The requested one is for the file that it lists.
             self.name, self._is_named = METALINK_NAME, True
             return
@@ -353,8 +354,8 @@ class RemoteFile:
     def _look_up_versions(self, name: str) -> None:
         # A resumed download keeps its name, even if the new link ends in another one.
         self.name, self._is_named = self.name or staging_name(name), True
-        is_resumed = self._spec.key or self.name in self._record.partial_files
-        self._versions = dict(self._record.versions.get(self._spec.key or self.name, {})) if is_resumed else {}
+        is_resumed = self._spec.is_listed or self.name in self._record.partial_files
+        self._versions = dict(self._record.versions.get(self.name, {})) if is_resumed else {}
 
     async def _read_version(self, response: Response) -> Version:
         if not response.extent.start:
@@ -399,7 +400,7 @@ class RemoteFile:
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
                 raise self._got_page(response, seen)
         elif is_page and not (self._spec.has_checksum or 0 < seen.size == self._spec.listed_size):
-            if self._spec.key:
+            if self._spec.is_listed:
                 raise self._got_page(response, seen)  # another mirror may have the file
             self.page = error_pages.summary_of(response.head, seen.media_type)
 
@@ -411,9 +412,9 @@ class RemoteFile:
 
     async def _verify(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
         """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
+        if not (self._spec.has_checksum or self._knows_all_bytes()):
+            raise self._changed(mirror)
         if not self._versions:
-            if self.name in self._record.partial_files and not self._spec.has_checksum:
-                raise self._changed(mirror)  # nobody knows which version these bytes have
             return seen
         sharing = (one for one in self._versions.values() if share_validator(one, seen))
         known = self._versions.get(mirror.key) or next(sharing, None)
@@ -437,6 +438,15 @@ class RemoteFile:
             return await self._compare(mirror, known, seen, ask_again)
         kept = await self._compare(mirror, replace(content, date=first.date), seen, ask_again)
         return with_new_validators(kept, await self._admit(mirror, first, seen, ask_again))
+
+    def _knows_all_bytes(self) -> bool:
+        """Return whether the recorded versions describe all bytes that aria2 has.
+
+        A checksum admits bytes of any version. A link that starts or stops leading to a Metalink may have another file.
+        """
+        if not self._versions:
+            return self.name not in self._record.partial_files
+        return all(one.is_listed == self._spec.is_listed and not one.has_checksum for one in self._versions.values())
 
     async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
         """Like `_verify`, against one known version. Further requests settle a doubt."""

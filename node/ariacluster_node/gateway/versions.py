@@ -29,7 +29,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
     `links`: a hash of the task's links at that time. `server`: that of the link. `is_unsteady`: a validator has been
-    dropped, because it differs between responses with the same file.
+    dropped, because it differs between responses with the same file. `is_listed` and `has_checksum`: as in the `FileSpec` at
+    that time.
     """
 
     size: int = 0
@@ -42,6 +43,8 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     links: str = ""
     server: str = ""
     is_unsteady: bool = False
+    is_listed: bool = False
+    has_checksum: bool = False
 
     @property
     def modified(self) -> int:

@@ -144,6 +144,22 @@ async def test_file_that_is_replaced_in_step_with_the_clock_is_not_mixed(node: N
     await check_all(check, {"three new versions": (3, 0), "older than in any time zone": (100, 86_400)})
 
 
+async def test_slow_script_that_sends_the_current_time_resumes(node: Node) -> None:
+    """Each response that settles the doubt takes nearly the whole timeout."""
+
+    async def script(request: Request) -> Response:
+        await asyncio.sleep(11 if 2 <= len(server.requests) <= 4 else 0)
+        response = file(request, OLD, {"Last-Modified": formatdate(usegmt=True)}, if_range=False)
+        response.cut = 1_500_000 if len(server.requests) == 1 else None
+        return response
+
+    async with scripted(script) as server:
+        task_id = await add(node, f"{server.url}/f.bin", options={"split": "1", "timeout": "14"})
+        task = await wait_for(node, task_id, lambda _: False, timeout=80)
+    is_whole = await content(node, task) == OLD
+    assert is_whole and ["Range" in one.headers for one in server.requests] == [False, True, False, False, True]
+
+
 async def test_doubt_is_settled_with_a_server_that_allows_one_connection(node: Node) -> None:
     async def check(headers: Callable[[int], dict[str, str]]) -> None:
         async def script(request: Request) -> Response:

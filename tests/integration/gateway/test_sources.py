@@ -5,6 +5,7 @@ import base64
 import gzip
 import hashlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import aiohttp
 import pytest
@@ -14,6 +15,7 @@ from tests.integration.gateway.downloading import (
     LARGE,
     MARKS,
     SMALL,
+    Task,
     add,
     assert_downloads,
     check_all,
@@ -285,6 +287,40 @@ async def test_pause_works_with_a_server_that_allows_one_connection(node: Node) 
         await node.post(f"/tasks/{task_id}/resume")
         is_whole = await content(node, await ended(node, task_id)) == OLD
     assert is_whole
+
+
+async def test_link_that_leads_to_a_metalink_for_a_while_completes_with_one_version(node: Node) -> None:
+    """Each stage is a file, and its description in a Metalink; None if the link serves it. Pauses separate the stages."""
+
+    async def check(stages: list[tuple[bytes, str | None]]) -> None:
+        def serve(request: Request) -> Response:
+            body, description = stages[0]
+            if description is not None and request.path == "/f.bin":
+                document = metalink(f"{server.url}/mirror", description)
+                return Response(200, {"Content-Type": "application/metalink4+xml"}, document)
+            return file(request, body, {"ETag": f'"{hashlib.sha256(body).hexdigest()}"'})
+
+        async with scripted(serve) as server:
+            task_id, done = await add(node, f"{server.url}/f.bin", options=SLOW), 0
+            while len(stages) > 1:
+                task = await wait_for(node, task_id, partial(has_more_than, done + 1_100_000))
+                assert (await node.post(f"/tasks/{task_id}/pause"))[0] == 200
+                await wait_for(node, task_id, lambda task: not task["connections"])
+                done, stages = task["completed_bytes"], stages[1:]
+                await node.post(f"/tasks/{task_id}/resume")
+            is_last = await content(node, await ended(node, task_id)) == stages[0][0]
+        assert is_last, "completed with two versions"
+
+    def has_more_than(count: int, task: Task) -> bool:
+        return bool((task["completed_bytes"] or 0) > count)
+
+    old, new = OLD * 2, NEW * 2
+    checksum = f'<size>{len(new)}</size><hash type="sha-256">{hashlib.sha256(new).hexdigest()}</hash>'
+    cases: dict[str, list[tuple[bytes, str | None]]] = {
+        "another size": [(OLD, None), (SMALL, f"<size>{len(SMALL)}</size>")],
+        "the checksum goes away": [(old, None), (new, checksum), (old, None)],
+    }
+    await check_all(check, cases)
 
 
 async def test_metalink_behind_a_metalink_resumes(node: Node) -> None:
