@@ -3,6 +3,7 @@
 import ipaddress
 import re
 from collections.abc import Iterable
+from typing import Literal
 
 import msgspec
 
@@ -35,6 +36,10 @@ def is_address(text: str) -> bool:
 
 DEFAULT_SLOTS = 5
 """Simultaneous downloads of a node, as in aria2."""
+
+
+MachineKind = Literal["server", "desktop", "laptop"]
+"""A server is always on. A desktop sleeps. A laptop sleeps and visits other networks."""
 
 
 class NodeLimits(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -79,6 +84,9 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     download_folder: str = ""
     folder_marker: str = ""
     folder_away: bool = False
+    machine: MachineKind = "server"
+    suspended: bool = False
+    """Whether it gave up its vote because its machine went to sleep."""
 
     @property
     def api_address(self) -> str:

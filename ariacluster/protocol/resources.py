@@ -139,6 +139,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `delivering`: files are on their way to a node that is reachable, for a delivery, a copy or a repair. `source`: the task
     whose file this one copies over the LAN, if the server confirms that it is up to date. `can_retry_copies`: the files are
     gone, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or move is pending.
+
+    `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
     """
 
     id: str
@@ -192,6 +194,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     document: str | None = None
     secrets: list[str] = []
     reason_code: str = ""
+    unsynced: bool = False
 
     @property
     def hosts_to_trust(self) -> list[str]:
@@ -320,6 +323,9 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     none. `peak_speed`: highest recent speed. While `draining`, it may finish its running tasks until `drain_until`; it
     can be stopped once `tasks_left` is 0, and `waits_for` has the ids of the first ten of those tasks.
     The paths of finished files are relative to its `download_folder`.
+
+    `machine`: `server` if it is always on, else `desktop` or `laptop`. `offline_reason`: `asleep` or `stopped` if it is
+    offline and that is normal, else empty.
     """
 
     id: str
@@ -352,6 +358,8 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     ui_port: int = 0
     download_folder: str = ""
     problem_code: str = ""
+    machine: str = "server"
+    offline_reason: str = ""
 
 
 # The nodes also store this in the log and in snapshots.
@@ -402,7 +410,8 @@ class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
 
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster as the responding node sees it. `mode`: `open`. `missing`: voters that it cannot reach. `others`:
-    other clusters of the same name."""
+    other clusters of the same name. `standalone`: it has had no leader for a few seconds, so it accepts and runs downloads
+    by itself. `unsynced_tasks`: tasks that it has added, changed or removed since, which the cluster doesn't know yet."""
 
     id: str
     name: str
@@ -414,6 +423,8 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     has_quorum: bool
     missing: list[NamedId] = []
     others: list[OtherClusterResource] = []
+    standalone: bool = False
+    unsynced_tasks: int = 0
 
 
 class StatusResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -199,6 +199,7 @@ class Node:
             tags=settings.tags,
             version=__version__,
             witness=settings.witness,
+            machine="server" if settings.machine == "auto" else settings.machine,
             command_version=COMMAND_VERSION,
             ui_port=settings.ui_port,
             folder_marker=self._storage.files.folder,

@@ -163,7 +163,20 @@ def node_resource(
         peak_speed=report.peak_speed if report else 0,
         ui_port=member.ui_port,
         download_folder=member.download_folder,
+        machine=member.machine,
+        offline_reason=offline_reason(view),
     )
+
+
+def offline_reason(view: NodeView) -> str:
+    """Return `asleep` or `stopped` if the node is offline and that is normal, else empty. Most machines that sleep can't
+    announce it, so their silence counts as sleep."""
+    member = view.member
+    if view.online:
+        return ""
+    if member.vote_released:
+        return "asleep" if member.suspended else "stopped"
+    return "" if member.machine == "server" else "asleep"
 
 
 def last_seen(view: NodeView, now: datetime) -> datetime | None:

@@ -95,6 +95,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     witness: Annotated[
         bool, describe("Vote, but don't download. Two machines and a witness survive the loss of any one.")
     ] = False
+    machine: Annotated[
+        Literal["auto", "server", "desktop", "laptop"],
+        describe(
+            "Kind of this machine: a server is always on, a desktop sleeps, a laptop also visits other networks. auto: "
+            "laptop with a battery, desktop once it has slept, otherwise server."
+        ),
+    ] = "auto"
     forget_after: Annotated[
         float,
         msgspec.Meta(ge=60),
