@@ -85,6 +85,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     folder_marker: str = ""
     folder_away: bool = False
     machine: MachineKind = "server"
+    booted_at: int = 0
+    """When its machine was started (ms since the epoch)."""
     suspended: bool = False
     """Whether it gave up its vote because its machine went to sleep."""
 

@@ -27,19 +27,25 @@ LEADER = "e"
 def standing(name: str) -> st.SearchStrategy[PeerStatus]:
     seconds = st.sampled_from([0.0, REACHABLE_S - 0.1, REACHABLE_S, REPLACE_S - 0.1, REPLACE_S, 1e6])
     return st.builds(
-        lambda voter, member, connected, silent, steady: PeerStatus(
+        lambda voter, member, connected, silent, steady, released, machine, booted_at: PeerStatus(
             node=name,
             voter=voter,
             member=member,
             connected=connected,
             silent_for=silent,
             steady_for=steady if connected else 0.0,
+            vote_released=released,
+            machine=machine,
+            booted_at=booted_at,
         ),
         st.booleans(),
         st.sampled_from([True, True, True, False]),
         st.sampled_from([True, True, False]),
         seconds,
         st.sampled_from([0.0, STABLE_S - 0.1, STABLE_S, 1e6]),
+        st.sampled_from([False, False, False, True]),
+        st.sampled_from(["server", "server", "desktop", "laptop"]),
+        st.integers(0, 1),
     )
 
 
@@ -47,15 +53,14 @@ def standing(name: str) -> st.SearchStrategy[PeerStatus]:
 def clusters(draw: st.DrawFn) -> list[PeerStatus]:
     """Views of a working leader: it votes and reaches a quorum."""
     others = [draw(standing(name)) for name in NAMES if name != LEADER and draw(st.booleans())]
-    member = draw(st.sampled_from([True, True, True, False]))
-    leader = PeerStatus(node=LEADER, voter=True, member=member, connected=True, silent_for=0.0, steady_for=float("inf"))
+    leader = msgspec.structs.replace(draw(standing(LEADER)), voter=True, connected=True, silent_for=0.0)
     nodes = draw(st.permutations([leader, *others]))
     assume(majority(nodes))
     return nodes
 
 
 def present(s: PeerStatus) -> bool:
-    return s.node == LEADER or (s.connected and s.silent_for < REACHABLE_S)
+    return s.connected and s.silent_for < REACHABLE_S
 
 
 def majority(nodes: Sequence[PeerStatus]) -> bool:
@@ -74,25 +79,21 @@ def test_every_step_is_allowed(nodes: list[PeerStatus]) -> None:
     by_name = {s.node: s for s in nodes}
     match step := next_voter_change(LEADER, nodes):
         case PromoteVoter(node):
-            assert not by_name[node].voter and by_name[node].member
-            assert by_name[node].connected
-            assert by_name[node].steady_for >= STABLE_S or sum(s.voter for s in nodes) < 3
+            assert not by_name[node].voter and by_name[node].is_eligible and present(by_name[node])
+            voters = [s for s in nodes if s.voter]
+            assert by_name[node].steady_for >= STABLE_S or len(voters) < 3 or not all(s.is_eligible for s in voters)
         case RemoveVoter(node):
             assert by_name[node].voter and node != LEADER
             assert majority(taken(nodes, step)), "the remaining voters have no quorum"
-        case TransferLeadership():
-            assert not by_name[LEADER].member
-            assert any(present(s) and s.voter and s.member for s in nodes if s.node != LEADER)
+        case TransferLeadership(node):
+            assert node != LEADER and by_name[node].voter and present(by_name[node])
 
 
 @given(clusters())
-def test_unreachable_nodes_never_reduce_the_voter_count(nodes: list[PeerStatus]) -> None:
-    """A member is only demoted while there are too many voters, and its replacement stays."""
-    step = next_voter_change(LEADER, nodes)
-    if isinstance(step, RemoveVoter):
-        removed = next(s for s in nodes if s.node == step.node)
-        voting = sum(s.voter and s.member for s in nodes)
-        assert not removed.member or voting > voter_count(sum(s.member for s in nodes))
+def test_crashes_never_reduce_three_or_five_voters(nodes: list[PeerStatus]) -> None:
+    nodes = [msgspec.structs.replace(s, member=True, vote_released=False, machine="server") for s in nodes]
+    if isinstance(next_voter_change(LEADER, nodes), RemoveVoter):
+        assert sum(s.voter for s in nodes) not in (3, 5)
 
 
 @given(clusters())
@@ -105,20 +106,21 @@ def test_steps_converge_to_the_desired_voters(nodes: list[PeerStatus]) -> None:
     # A learner with a stable connection can't be unreachable at the same time.
     nodes = [msgspec.structs.replace(s, silent_for=0.0) if s.steady_for >= STABLE_S else s for s in nodes]
     assume(majority(nodes))
-    seen = [sorted(s.node for s in nodes if s.voter)]
-    while isinstance(step := next_voter_change(LEADER, nodes), PromoteVoter | RemoveVoter):
-        nodes = taken(nodes, step)
-        electorate = sorted(s.node for s in nodes if s.voter)
+    leader, seen = LEADER, set()
+    while step := next_voter_change(leader, nodes):
+        electorate = (leader, *(s.node for s in nodes if s.voter))
         assert electorate not in seen, "the steps form a cycle"
-        seen.append(electorate)
-        assert len(seen) <= 2 * len(NAMES)
-    if not next(s for s in nodes if s.node == LEADER).member:
-        return  # the next leader continues
+        seen.add(electorate)
+        if isinstance(step, TransferLeadership):
+            leader = step.node
+        else:
+            nodes = taken(nodes, step)
+        assert majority(nodes)
     voters = [s for s in nodes if s.voter]
-    wanted = voter_count(sum(s.member for s in nodes))
-    able = [s for s in nodes if s.member and not s.voter and s.steady_for >= STABLE_S]
-    received = [s for s in voters if s.member and s.silent_for < REPLACE_S]
-    stuck = [s for s in voters if s.node != LEADER and not majority([v for v in nodes if v.node != s.node])]
-    assert len(received) >= wanted or not able or stuck, "an eligible node does not vote"
-    surplus = [s for s in voters if not s.member] or sum(s.member for s in voters) > wanted
-    assert not surplus or stuck, "an ineligible node votes"
+    there = [s for s in nodes if s.is_eligible and present(s)]
+    steady = [s for s in there if s.voter or s.steady_for >= STABLE_S]
+    assert len(voters) != 2, "two voters fail twice as often as one"
+    assert len(voters) >= voter_count(len(steady)), "an eligible node does not vote"
+    assert all(s.is_eligible for s in voters) or (not there and len(voters) == 1), "an ineligible node votes"
+    if len(voters) == 1 and any(s.machine == "server" for s in steady):
+        assert voters[0].machine == "server"

@@ -113,12 +113,17 @@ class LocalNode:
 
     @property
     def is_joining(self) -> bool:
-        """Whether this node isn't a member yet, or the cluster still lacks the third voter to survive a failure."""
-        status, members = self._replica.status, self._replica.state.members
-        if status is None or self.member.id not in members:
+        """Whether this node isn't a full member yet, or the cluster waits for it to get the three voters that survive a
+        failure."""
+        status, members, me = self._replica.status, self._replica.state.members, self.member.id
+        if status is None or me not in members:
             return not self._registered
-        available = sum(not (member.lost_since or member.vote_released) for member in members.values())
-        return len(status.voters) < 3 <= available
+        if members[me].vote_released:
+            return True
+        # A machine that sleeps may be gone long before it counts as lost.
+        others = [one for one in members.values() if one.id != me and one.machine == "server"]
+        available = 1 + sum(not (one.lost_since or one.vote_released) for one in others)
+        return status.voters != (me,) and len(status.voters) < 3 <= available
 
     def _is_registered(self) -> bool:
         known = self._replica.state.members.get(self.member.id)

@@ -12,7 +12,9 @@ from ariacluster_node.cluster.voter_selection import (
     PromoteVoter,
     RemoveVoter,
     TransferLeadership,
+    VoterChange,
 )
+from ariacluster_node.raft.interface import Follower
 from ariacluster_node.state.commands import ReleaseVote
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -24,14 +26,16 @@ log = structlog.get_logger()
 VOTER_INTERVAL_S = 1.0
 """Seconds between checks of the voters if nothing changes."""
 
-TAKEOVER_INTERVAL_S = 0.05
-"""Seconds between checks while a new leader waits for its lease. Short, because a stopping node waits for the result."""
+BUSY_INTERVAL_S = 0.05
+"""Seconds between checks while the voters change or a new leader waits for its lease. Short, because a stopping node waits for
+the result."""
 
-STEP_TIMEOUT_S = 5.0
+STEP_TIMEOUT_S = 1.0
 """Time limit for one voter change in seconds. The next check sees the result of a slower one."""
 
-RELEASE_TIMEOUT_S = 1.5
-"""Seconds that a stopping node waits until the other one has taken over its vote."""
+RELEASE_TIMEOUT_S = 4.0
+"""Seconds that a node waits until the others have taken over its vote: enough to notice that one of them has just become
+unreachable, and less than the five seconds for which systemd-logind delays a suspend."""
 
 
 class VoterChanges:
@@ -43,6 +47,7 @@ class VoterChanges:
         self._steady_since: dict[str, float] = {}
         self._last_message = ""
         self._wake = WakeEvent()
+        self._checking = asyncio.Lock()
         replica.watch(self._on_applied)
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
@@ -53,35 +58,41 @@ class VoterChanges:
         """Run until cancelled."""
         self._replica.consensus.on_change(self._wake)
         while True:
-            peers = self._assess()
-            if self._replica.is_active_leader and (
-                step := voter_selection.next_voter_change(self._replica.node_id, peers)
-            ):
-                await self._apply_step(step)
-            status = self._replica.status
-            takes_over = status is not None and status.is_leader and not self._replica.is_active_leader
-            await self._wake.wait(TAKEOVER_INTERVAL_S if takes_over else until_next(VOTER_INTERVAL_S))
+            is_busy = await self._check()
+            await self._wake.wait(BUSY_INTERVAL_S if is_busy else until_next(VOTER_INTERVAL_S))
 
-    async def release_vote(self) -> None:
-        """Give up this node's vote when it stops, if there are two voters: the other one can then continue alone. This node
-        votes again when it is back. With three voters, any two are a majority, so all keep their votes.
+    async def release_vote(self, *, suspends: bool = False) -> None:
+        """Hand over the lead and this node's vote before it stops or `suspends`, until it registers again. Return when that is
+        done, or if nobody can take over. `run` may have ended.
 
-        A learner does the same if it would be the second voter, because the leader may be promoting it right now."""
-        status = self._replica.status
-        me = self._replica.node_id
-        if status is None or len({*status.voters, me}) != 2 or status.missing:
+        A learner does the same, because the leader may be promoting it right now."""
+        status, me, members = self._replica.status, self._replica.node_id, self._replica.state.members
+        if status is None or not status.has_quorum or not members.keys() - {me}:
             return
+        if not suspends and voter_selection.keeps_vote_over_restart(me, members.values(), status.voters):
+            return
+        changed = WakeEvent()
+        self._replica.consensus.on_change(changed)
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
-                await self._replica.change(ReleaseVote(me))
-                if status.is_leader:
-                    await self._replica.consensus.transfer(timeout=RELEASE_TIMEOUT_S)
-                changed = WakeEvent()
-                self._replica.consensus.on_change(changed)
-                while me in self._replica.consensus.status().voters:
-                    await changed.wait(VOTER_INTERVAL_S)
+                await self._replica.propose([ReleaseVote(me, suspends)])
+                while (status := self._replica.consensus.status()).has_quorum and me in status.voters:
+                    if not await self._check() and self._replica.is_active_leader:
+                        return
+                    await changed.wait(BUSY_INTERVAL_S)
         except (AriaClusterError, TimeoutError) as error:
-            log.info("vote not released", reason=str(error) or "the other node did not take over in time")
+            log.info("vote not released", reason=str(error) or "no other node took over in time")
+
+    async def _check(self) -> bool:
+        """Make the next change if this node leads. Return whether more may follow at once."""
+        async with self._checking:
+            if not (peers := self._assess()):
+                return False
+            if not self._replica.is_active_leader:
+                return True
+            if step := voter_selection.next_voter_change(self._replica.node_id, peers):
+                await self._apply_step(step)
+            return step is not None
 
     def _assess(self) -> list[PeerStatus]:
         """Return the state of all nodes. Call it at every check, as it measures how long nodes have been stable."""
@@ -94,32 +105,27 @@ class VoterChanges:
         followers = {follower.node: follower for follower in self._replica.consensus.followers()}
         steady = {node for node, f in followers.items() if f.connected and f.lag <= MAX_LAG_ENTRIES}
         self._steady_since = {node: self._steady_since.get(node, now) for node in sorted(steady)}
-        peers = [
-            PeerStatus(
-                node=node,
-                voter=node in status.voters,
-                member=node in members,
-                connected=node in followers and followers[node].connected,
-                silent_for=followers[node].silent_for if node in followers else voter_selection.REPLACE_S,
-                steady_for=now - self._steady_since.get(node, now),
-                witness=node in members and members[node].witness,
-                vote_released=node in members and members[node].vote_released,
+        followers[status.me] = Follower(node=status.me, lag=0, silent_for=0.0, connected=True)
+        peers = []
+        for node in sorted({*status.voters, *members, *followers}):
+            follower, member = followers.get(node), members.get(node)
+            peers.append(
+                PeerStatus(
+                    node=node,
+                    voter=node in status.voters,
+                    member=member is not None,
+                    connected=follower is not None and follower.connected,
+                    silent_for=follower.silent_for if follower else voter_selection.REPLACE_S,
+                    steady_for=now - self._steady_since.get(node, now),
+                    witness=member is not None and member.witness,
+                    vote_released=member is not None and member.vote_released,
+                    machine=member.machine if member else "server",
+                    booted_at=member.booted_at if member else 0,
+                )
             )
-            for node in sorted({*status.voters, *members, *followers} - {status.me})
-        ]
-        me = PeerStatus(
-            node=status.me,
-            voter=status.me in status.voters,
-            member=status.me in members,
-            connected=True,
-            silent_for=0.0,
-            steady_for=float("inf"),
-            witness=status.me in members and members[status.me].witness,
-            vote_released=status.me in members and members[status.me].vote_released,
-        )
-        return [me, *peers]
+        return peers
 
-    async def _apply_step(self, step: PromoteVoter | RemoveVoter | TransferLeadership) -> None:
+    async def _apply_step(self, step: VoterChange) -> None:
         consensus = self._replica.consensus
         try:
             match step:
@@ -129,9 +135,9 @@ class VoterChanges:
                 case RemoveVoter(node, why):
                     await consensus.remove_voter(node, timeout=STEP_TIMEOUT_S)
                     log.info("voter removed", node=self._replica.state.name_of(node), why=why)
-                case TransferLeadership(why):
-                    await consensus.transfer(timeout=STEP_TIMEOUT_S)
-                    log.info("leadership transferred", why=why)
+                case TransferLeadership(node, why):
+                    await consensus.transfer(timeout=STEP_TIMEOUT_S, to=node)
+                    log.info("leadership transferred", node=self._replica.state.name_of(node), why=why)
         except AriaClusterError as error:
             # A node left, or another change is in progress. The next check decides again.
             if self._last_message != (message := f"{step}: {error.detail}"):

@@ -1,9 +1,15 @@
-"""Decide which members vote."""
+"""Decide which members vote: one, three or five of the machines that are there.
+
+Two voters fail twice as often as one, so there are two only for a moment, on the way to another number or while the single vote
+moves: the leader promotes the successor and hands over the lead, and the successor removes it.
+"""
 
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 import msgspec
+
+from ariacluster.domain.member import MachineKind, Member
 
 STABLE_S = 3.0
 """Seconds that a learner must stay connected and up to date before it becomes a voter. A node that keeps
@@ -16,10 +22,13 @@ REPLACE_S = 10.0
 """Seconds of silence after which a voter is replaced; restarting a node takes less."""
 
 REACHABLE_S = 3.0
-"""Seconds of silence after which a voter counts as unreachable."""
+"""Seconds of silence after which a node counts as unreachable, and as asleep if its machine sleeps."""
 
 FIVE_VOTERS_FROM = 5
-"""Number of members from which five vote instead of three, so that two may fail at the same time."""
+"""Number of nodes from which five vote instead of three, so that two may fail at the same time."""
+
+_ABSENCE: dict[MachineKind, int] = {"server": 0, "desktop": 1, "laptop": 2}
+"""The higher the number, the more often such a machine is away."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,11 +46,18 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     steady_for: float
     witness: bool = False
     vote_released: bool = False
+    machine: MachineKind = "server"
+    booted_at: int = 0
+
+    @property
+    def is_asleep(self) -> bool:
+        """Whether its silence is normal. Many machines can't announce that they go to sleep."""
+        return self.machine != "server" and self.silent_for >= REACHABLE_S
 
     @property
     def is_eligible(self) -> bool:
-        """Whether it may vote: a member that has not shut down."""
-        return self.member and not self.vote_released
+        """Whether it may vote: a member that has neither stopped nor gone to sleep."""
+        return self.member and not self.vote_released and not self.is_asleep
 
 
 class PromoteVoter(NamedTuple):
@@ -59,63 +75,99 @@ class RemoveVoter(NamedTuple):
 
 
 class TransferLeadership(NamedTuple):
-    """Transfer leadership to another voter; `why` is the reason."""
+    """Transfer leadership to the voter `node`; `why` is the reason."""
 
+    node: str
     why: str
 
 
-def voter_count(members: int) -> int:
-    """Return the number of voters for this number of members."""
-    return min(members, 3) if members < FIVE_VOTERS_FROM else 5
+VoterChange = PromoteVoter | RemoveVoter | TransferLeadership
 
 
-def next_voter_change(
-    leader: str, peers: Iterable[PeerStatus]
-) -> PromoteVoter | RemoveVoter | TransferLeadership | None:
+def voter_count(nodes: int) -> int:
+    """Return the number of voters for this number of nodes."""
+    if nodes < 3:
+        return 1
+    return 3 if nodes < FIVE_VOTERS_FROM else 5
+
+
+def keeps_vote_over_restart(me: str, members: Collection[Member], voters: Collection[str]) -> bool:
+    """Return whether this is the always-on node of a cluster of two and has the only vote. The other machine could take the
+    vote into its sleep."""
+    return len(members) == 2 and list(voters) == [me] == [one.id for one in members if one.machine == "server"]
+
+
+def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange | None:
     """Return the next change of the voters, or None if none is needed or safe. `peers` has every voter, member and
     learner."""
-    nodes = {s.node: s for s in peers}
-    voters = [nodes[node] for node in sorted(nodes) if nodes[node].voter]
-    ineligible = [v for v in voters if not v.is_eligible]
-    wanted = voter_count(sum(s.is_eligible for s in nodes.values()))
-    if any(v.node == leader for v in ineligible) and any(_is_reachable(v, leader) for v in voters if v.is_eligible):
-        return TransferLeadership("it is shutting down" if nodes[leader].member else "it was removed from the cluster")
-    for voter in reversed(ineligible):
-        # If all voters are shutting down, they keep their votes, or nobody could elect a leader after the restart.
-        is_removable = not voter.member or any(v.is_eligible for v in voters)
-        if is_removable and voter.node != leader and _leaves_majority(voter, voters, leader):
-            return RemoveVoter(voter.node, "it has shut down" if voter.member else "it is not a member of the cluster")
-    eligible = [v for v in voters if v.is_eligible]
-    if len(eligible) > wanted:
-        return _surplus_voter(eligible, voters, leader, wanted)
-    responsive = [v for v in eligible if v.silent_for < REPLACE_S or v.node == leader]
-    learners = [s for s in nodes.values() if s.is_eligible and not s.voter and _is_reachable(s, leader)]
-    # Only three voters survive a failure, so don't wait when there can be three.
-    is_urgent = len(voters) < 3 <= len(eligible) + len(learners)
-    ready = [s for s in learners if s.steady_for >= STABLE_S] or (learners if is_urgent else [])
-    ready_learners = [s.node for s in sorted(ready, key=lambda s: (not s.witness, s.node))]
-    if len(responsive) < wanted and ready_learners:
-        why = f"only {len(eligible)} of {wanted} voters are set"
-        if len(eligible) == wanted:
-            silent = next(v for v in eligible if v not in responsive)
-            why = f"{silent.node} has been silent for {silent.silent_for:.0f} s"
-        return PromoteVoter(ready_learners[0], why)
+    nodes = sorted(peers, key=lambda s: s.node)
+    voters = [s for s in nodes if s.voter]
+    wanted = _wanted_count(nodes, leader)
+    chosen = [_single_voter(nodes, leader)] if wanted == 1 else _several_voters(nodes, leader, wanted)
+    # The longest silence goes first: that voter may have just failed, and the majority must not depend on it.
+    surplus = sorted((v for v in voters if v not in chosen), key=lambda v: (v.connected, -v.silent_for))
+    successor = next((s for s in chosen if s.voter and _is_reachable(s, leader)), None)
+    for voter in surplus:
+        if voter.node == leader and successor is not None:
+            return TransferLeadership(successor.node, _removal_reason(voter, wanted))
+    for voter in surplus:
+        is_replaced = len(voters) > wanted or not voter.is_eligible
+        if is_replaced and voter.node != leader and _leaves_majority(voter, voters, leader):
+            return RemoveVoter(voter.node, _removal_reason(voter, wanted))
+    if learner := next((s for s in chosen if not s.voter), None):
+        why = f"it replaces {surplus[0].node}" if surplus else f"only {len(voters)} of {wanted} voters are set"
+        return PromoteVoter(learner.node, why)
     return None
 
 
-def _surplus_voter(
-    eligible: list[PeerStatus], voters: list[PeerStatus], leader: str, wanted: int
-) -> RemoveVoter | None:
-    def removal_order(v: PeerStatus) -> tuple[bool, bool, bool, str]:
-        return v.silent_for >= REPLACE_S, not _is_reachable(v, leader), not v.witness, v.node
+def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
+    """Return how many nodes should vote. Voters that have crashed still count, as long as the others outnumber them."""
+    present = sum(s.is_eligible and _is_reachable(s, leader) for s in nodes)
+    crashed = sum(s.is_eligible and s.voter and not _is_reachable(s, leader) for s in nodes)
+    return voter_count(present + min(crashed, present - 1))
 
-    for v in sorted(eligible, key=removal_order, reverse=True):
-        if v.node != leader and _leaves_majority(v, voters, leader):
-            why = f"there are {len(eligible)} voters instead of {wanted}"
-            return RemoveVoter(
-                v.node, f"it has been silent for {v.silent_for:.0f} s" if v.silent_for >= REPLACE_S else why
-            )
-    return None
+
+def _single_voter(nodes: Collection[PeerStatus], leader: str) -> PeerStatus:
+    """Return the node that is most likely to stay. If all are stopping, one of the voters has to keep its vote."""
+
+    def rank(s: PeerStatus) -> tuple[int, ...]:
+        stays = (not s.member, not s.is_eligible, _ABSENCE[s.machine], s.witness, s.booted_at)
+        return (*stays, s.node != leader, not s.voter)
+
+    voters = [s for s in nodes if s.node == leader or (s.voter and _is_reachable(s, leader))]
+    learners = _ready_learners(nodes, leader, is_urgent=not any(v.is_eligible for v in voters))
+    return min(voters + learners, key=rank)
+
+
+def _several_voters(nodes: Collection[PeerStatus], leader: str, wanted: int) -> list[PeerStatus]:
+    """Return up to `wanted` nodes, the best first. A voter gives way only if it is silent, or to a machine that sleeps less."""
+    has_surplus = sum(s.voter for s in nodes) > wanted
+
+    def rank(s: PeerStatus) -> tuple[int, ...]:
+        absence = (s.silent_for >= REPLACE_S, has_surplus and not _is_reachable(s, leader), _ABSENCE[s.machine])
+        return (*absence, not s.voter, s.node != leader, not s.witness)
+
+    voters = [s for s in nodes if s.voter and s.is_eligible]
+    # Only three voters survive a failure, so don't wait when there can be three. A voter that stops can't wait either.
+    is_urgent = len(voters) < 3 or any(s.voter and not s.is_eligible for s in nodes)
+    learners = _ready_learners(nodes, leader, is_urgent=is_urgent)
+    return sorted(voters + learners, key=rank)[:wanted]
+
+
+def _ready_learners(nodes: Collection[PeerStatus], leader: str, *, is_urgent: bool) -> list[PeerStatus]:
+    """Return the learners that may be promoted: the stable ones, or any if there is none and it is urgent."""
+    learners = [s for s in nodes if s.is_eligible and not s.voter and _is_reachable(s, leader)]
+    return [s for s in learners if s.steady_for >= STABLE_S] or (learners if is_urgent else [])
+
+
+def _removal_reason(voter: PeerStatus, wanted: int) -> str:
+    if not voter.member:
+        return "it is not a member of the cluster"
+    if voter.vote_released:
+        return "it has given up its vote"
+    if voter.silent_for >= REACHABLE_S:
+        return f"it has been silent for {voter.silent_for:.0f} s"
+    return "one voter is enough" if wanted == 1 else f"{wanted} voters are enough"
 
 
 def _leaves_majority(gone: PeerStatus, voters: Collection[PeerStatus], leader: str) -> bool:

@@ -73,7 +73,7 @@ def _mark_lost(state: ClusterState, command: MarkLost, _at: int) -> Outcome:
 
 
 def _release_vote(state: ClusterState, command: ReleaseVote, _at: int) -> Outcome:
-    return _update_member(state, command.node, Kind.NODE_STOPPED, vote_released=True)
+    return _update_member(state, command.node, Kind.NODE_STOPPED, vote_released=True, suspended=command.suspends)
 
 
 def _drain(state: ClusterState, command: Drain, _at: int) -> Outcome:

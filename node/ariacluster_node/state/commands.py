@@ -506,9 +506,10 @@ class RewindDeadlines(msgspec.Struct, frozen=True, tag="rewind_deadlines"):
 
 
 class ReleaseVote(msgspec.Struct, frozen=True, tag="release_vote"):
-    """The node is shutting down and gives up its vote until it registers again."""
+    """The node shuts down, or its machine `suspends`. It gives up its vote until it registers again."""
 
     node: str
+    suspends: bool = False
 
 
 AttemptCommand = HandoffDone | Start | Fail | Release | Withdraw | UseSpare | UseOrigin

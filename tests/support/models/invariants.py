@@ -403,7 +403,7 @@ def _noted(command: MemberCommand, member: Member) -> Member:
         case MarkLost():
             return msgspec.structs.replace(member, lost_since=command.since)
         case ReleaseVote():
-            return msgspec.structs.replace(member, vote_released=True)
+            return msgspec.structs.replace(member, vote_released=True, suspended=command.suspends)
         case Drain():
             return msgspec.structs.replace(member, drain_until=command.until)
         case Undrain():

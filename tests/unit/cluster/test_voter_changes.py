@@ -2,9 +2,11 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import UnknownOutcome
+from ariacluster.domain.member import MachineKind
 from ariacluster_node.cluster import voter_changes
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
@@ -16,6 +18,7 @@ from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_changes, "VOTER_INTERVAL_S", 0.005)
+    monkeypatch.setattr(voter_changes, "BUSY_INTERVAL_S", 0.005)
     look = VoterChanges._assess
 
     def counted(self: VoterChanges) -> list[PeerStatus]:
@@ -31,11 +34,17 @@ LOOKS: list[VoterChanges] = []
 
 @pytest.fixture
 async def site() -> AsyncIterator[FakeSite]:
-    """A single voter `m` with its running loop."""
+    """A single voter `m` with its running loop. It is a laptop, so any other node is a better voter."""
     site = FakeSite()
     [leader] = await site.up("m")
+    await runs_on(site, leader, "laptop")
     async with background_tasks(leader.voter_changes.run()):
         yield site
+
+
+async def runs_on(site: FakeSite, node: SiteNode, machine: MachineKind) -> None:
+    node.local_node.member = msgspec.structs.replace(node.me, machine=machine)
+    await site.commit(Register(node.local_node.member))
 
 
 def voting(site: FakeSite) -> str:
@@ -59,6 +68,7 @@ async def seen() -> None:
 
 async def three_vote(site: FakeSite, learners: str = "ab") -> None:
     """Make the first two of these voters beside the leader."""
+    await runs_on(site, site.nodes["m"], "server")
     for name in learners:
         await learner(site, name)
     await seen()
@@ -140,15 +150,15 @@ async def test_silent_voter_is_replaced_by_stable_learner(site: FakeSite) -> Non
 async def test_removed_member_loses_vote(site: FakeSite) -> None:
     await three_vote(site)
     await site.commit(Unregister(site.nodes["b"].me.id))
-    await until(lambda: voting(site) == "am")
+    await until(lambda: voting(site) == "m")
 
 
 async def test_removed_leader_hands_over_first(site: FakeSite) -> None:
     await three_vote(site)
     async with background_tasks(*(site.nodes[name].voter_changes.run() for name in "ab")):
         await site.commit(Unregister(site.nodes["m"].me.id))
-        await until(lambda: voting(site) == "ab")
-    assert site.leader().me.name in "ab"
+        await until(lambda: voting(site) == "a")
+    assert site.leader().me.name == "a"
 
 
 @pytest.mark.parametrize("hindered", ["leaseless", "follower"])
@@ -209,7 +219,7 @@ async def test_failed_change_is_retried(site: FakeSite, monkeypatch: pytest.Monk
 
 
 @contextlib.asynccontextmanager
-async def pair(names: str = "mn") -> AsyncIterator[FakeSite]:
+async def voters(names: str) -> AsyncIterator[FakeSite]:
     """Voters with running loops, except the last one, which is about to stop (`main` ends its loops first)."""
     site = FakeSite()
     nodes = await site.up(names)
@@ -217,13 +227,45 @@ async def pair(names: str = "mn") -> AsyncIterator[FakeSite]:
         yield site
 
 
-async def test_stopping_node_of_two_releases_vote() -> None:
-    async with pair() as site:
+@pytest.mark.parametrize("names", ["mn", "mon"])
+@pytest.mark.parametrize("suspends", [False, True])
+async def test_stopping_node_leaves_one_voter(names: str, suspends: bool) -> None:
+    async with voters(names) as site:
         goes = site.nodes["n"]
-        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
-        assert voting(site) == "m"
-        assert site.nodes["m"].replica.state.members[goes.me.id].vote_released
-        assert site.leader().me.name == "m"
+        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), 5)
+        assert "n" not in voting(site)
+        await until(lambda: voting(site) == "m")
+        member = site.nodes["m"].replica.state.members[goes.me.id]
+        assert (member.vote_released, member.suspended) == (True, suspends)
+
+
+@pytest.mark.parametrize("stopping", ["mn", "mnop", "nopq", "mnopq"])
+async def test_nodes_that_stop_together_leave_one_voter(stopping: str) -> None:
+    site = FakeSite()
+    nodes = await site.up("mnopq"[: len(stopping) + 1])
+    staying = [node for node in nodes if node.me.name not in stopping]
+
+    async def stop(name: str) -> None:
+        await site.nodes[name].voter_changes.release_vote()
+        await site.nodes[name].consensus.stop()
+
+    async with background_tasks(*(node.voter_changes.run() for node in staying)):
+        await asyncio.wait_for(asyncio.gather(*map(stop, stopping)), 2)
+    assert len(voting(site)) == 1
+    assert all(node.replica.is_active_leader for node in staying)
+
+
+@pytest.mark.parametrize(
+    ("other", "suspends", "voter"), [("laptop", False, "n"), ("laptop", True, "m"), ("server", False, "m")]
+)
+async def test_server_beside_a_laptop_keeps_vote_over_restart(other: MachineKind, suspends: bool, voter: str) -> None:
+    site = FakeSite()
+    [goes] = await site.up("n")
+    stays = await learner(site, "m")
+    await runs_on(site, stays, other)
+    async with background_tasks(stays.voter_changes.run()):
+        await asyncio.wait_for(goes.voter_changes.release_vote(suspends=suspends), 5)
+    assert voting(site) == voter
 
 
 async def test_stopping_learner_is_not_promoted(site: FakeSite) -> None:
@@ -249,63 +291,52 @@ async def test_learner_promoted_while_it_stops_releases_vote(site: FakeSite, mon
 
 
 async def test_stopping_leader_hands_over_first() -> None:
-    async with pair() as site:
+    async with voters("mon") as site:
         goes = site.nodes["n"]
         site.consensus.lead(goes.me.id)
         await until(lambda: goes.replica.is_active_leader)
         await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
-        assert voting(site) == "m"
-        assert site.leader().me.name == "m"
         await goes.consensus.stop()
+        await until(lambda: voting(site) == "m")
         await site.leader().replica.change(Register(site.leader().me))  # it works alone
 
 
 async def test_returning_node_votes_again() -> None:
-    async with pair() as site:
+    async with voters("mon") as site:
         back = site.nodes["n"]
         await back.voter_changes.release_vote()
         await seen()
         site.clock.advance(STABLE_S * 2)
-        await seen()
-        assert voting(site) == "m"
+        await until(lambda: voting(site) == "m")
+        assert back.local_node.is_joining and not site.nodes["o"].local_node.is_joining
         await back.local_node.register()
-        await seen()
-        site.clock.advance(STABLE_S)
-        await until(lambda: voting(site) == "mn")
+        await until(lambda: voting(site) == "mno")
+        assert not back.local_node.is_joining
 
 
-@pytest.mark.parametrize("requested_by", ["three", "alone", "a learner", "missing", "no cluster"])
-async def test_other_stopping_nodes_keep_vote(requested_by: str) -> None:
-    async with pair({"three": "mno", "a learner": "mno", "alone": "m"}.get(requested_by, "mn")) as site:
-        goes = list(site.nodes.values())[-1]
-        if requested_by == "a learner":
-            goes = await learner(site, "z")
-        if requested_by == "missing":
-            site.consensus.cut(site.nodes["m"].me.id)
-        if requested_by == "no cluster":
-            goes.replica.detach()
-        before, entries = voting(site), site.consensus.last
-        await asyncio.wait_for(goes.voter_changes.release_vote(), 0.5)  # it does not even try
-        assert (voting(site), site.consensus.last) == (before, entries)
+@pytest.mark.parametrize("situation", ["alone", "no majority", "no cluster"])
+async def test_node_without_a_successor_keeps_vote(situation: str) -> None:
+    site = FakeSite()
+    goes, *_ = await site.up("m" if situation == "alone" else "mno")
+    if situation == "no majority":
+        site.consensus.cut(goes.me.id)
+    if situation == "no cluster":
+        goes.replica.detach()
+    before, entries = voting(site), site.consensus.last
+    await asyncio.wait_for(goes.voter_changes.release_vote(), 0.5)  # it does not even try
+    assert (voting(site), site.consensus.last) == (before, entries)
 
 
 async def test_release_has_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_changes, "RELEASE_TIMEOUT_S", 0.05)
-    async with pair() as site:
-        goes, stays = site.nodes["n"], site.nodes["m"]
-
-        async def never(node: str, *, timeout: float) -> None:
-            raise UnknownOutcome("the fake does not tell")
-
-        monkeypatch.setattr(stays.consensus, "remove_voter", never)
-        began = asyncio.get_running_loop().time()
-        await asyncio.wait_for(goes.voter_changes.release_vote(), 5)
-        assert 0.05 <= asyncio.get_running_loop().time() - began < 1
-        assert voting(site) == "mn", "it stops with its vote"
+    site = FakeSite()
+    _, goes = await site.up("mn")  # the leader's loop doesn't run
+    await asyncio.wait_for(goes.voter_changes.release_vote(), 1)
+    assert voting(site) == "mn", "it stops with its vote"
 
 
 async def test_failed_release_raises_nothing() -> None:
-    async with pair() as site:
+    async with voters("mon") as site:
         site.consensus.full = True
         await asyncio.wait_for(site.nodes["n"].voter_changes.release_vote(), 5)
-        assert voting(site) == "mn"
+        assert voting(site) == "mno"

@@ -19,10 +19,10 @@ def node(name: str, what: str = "") -> PeerStatus:
     """Return a stable learner, modified by the words in `what`.
 
     `voter`, `silent` (for `REPLACE_S`), `absent` (just now), `new` (not stable yet), `gone` (no longer a member),
-    `witness`, `vote_released`.
+    `witness`, `resigned` (it has given up its vote), `desktop`, `laptop`, `old` (up for longer than the others).
     """
     words = what.split()
-    assert set(words) <= {"voter", "silent", "absent", "new", "gone", "witness", "resigned"}
+    assert set(words) <= {"voter", "silent", "absent", "new", "gone", "witness", "resigned", "desktop", "laptop", "old"}
     away = "silent" in words or "absent" in words
     return PeerStatus(
         node=name,
@@ -33,6 +33,8 @@ def node(name: str, what: str = "") -> PeerStatus:
         steady_for=0.0 if away else STABLE_S - 0.1 if "new" in words else STABLE_S,
         witness="witness" in words,
         vote_released="resigned" in words,
+        machine="laptop" if "laptop" in words else "desktop" if "desktop" in words else "server",
+        booted_at=1 if "old" in words else 2,
     )
 
 
@@ -43,8 +45,8 @@ def step(*nodes: PeerStatus) -> str:
             return f"promote {requested_by}"
         case RemoveVoter(requested_by):
             return f"remove {requested_by}"
-        case TransferLeadership():
-            return "hand over"
+        case TransferLeadership(successor):
+            return f"hand over to {successor}"
     return "nothing"
 
 
@@ -54,17 +56,17 @@ LEADER_RESIGNED = node("l", "voter resigned")
 
 
 def test_voter_count() -> None:
-    assert [voter_count(members) for members in range(11)] == [0, 1, 2, 3, 3, 5, 5, 5, 5, 5, 5]
+    assert [voter_count(members) for members in range(11)] == [1, 1, 1, 3, 3, 5, 5, 5, 5, 5, 5]
 
 
 @pytest.mark.parametrize(
     ("what", "nodes", "decided"),
     [
         ("alone", [L], "nothing"),
-        ("a second, steady", [L, node("x")], "promote x"),
+        ("a second, steady", [L, node("x")], "nothing"),
         ("a second, still new", [L, node("x", "new")], "nothing"),
         ("a second, away again", [L, node("x", "absent")], "nothing"),
-        ("two vote", [L, A], "nothing"),
+        ("two vote", [L, A], "remove a"),
         ("a third", [L, A, node("x")], "promote x"),
         ("the smallest of two learners", [L, A, node("y"), node("x")], "promote x"),
         ("the steady one of two", [L, A, node("y"), node("x", "new")], "promote y"),
@@ -73,7 +75,7 @@ def test_voter_count() -> None:
         ("three of four vote", [L, A, B, node("x")], "nothing"),
         ("five members", [L, A, B, node("w"), node("x")], "promote w"),
         ("five of seven", [L, A, B, C, D, node("x"), node("y")], "nothing"),
-        ("a learner that is not written down yet", [L, A, node("x", "gone")], "nothing"),
+        ("a learner that is not written down yet", [L, A, node("x", "gone")], "remove a"),
         ("silence alone", [L, A, node("b", "voter silent")], "nothing"),
         ("silence, and no learner is steady", [L, A, node("b", "voter silent"), node("x", "new")], "nothing"),
         ("silence that is short", [L, A, node("b", "voter absent"), node("x")], "nothing"),
@@ -85,12 +87,12 @@ def test_voter_count() -> None:
         (
             "one that was taken off, while too many are away",
             [L, node("a", "voter absent"), node("b", "voter gone")],
-            "nothing",
+            "remove a",
         ),
         ("two of two, one taken off", [L, node("a", "voter gone silent")], "remove a"),
-        ("the leader was taken off", [LEADER_GONE, A, B], "hand over"),
+        ("the leader was taken off", [LEADER_GONE, A, B], "hand over to a"),
         ("the leader, without other voters", [LEADER_GONE, node("x")], "promote x"),
-        ("the leader, and no voter is there", [LEADER_GONE, node("a", "voter absent")], "nothing"),
+        ("the leader, and no voter is there", [LEADER_GONE, node("a", "voter absent")], "remove a"),
         ("six members, all vote", [L, A, B, C, D, node("x", "voter")], "remove x"),
         ("six members, the silent of six", [L, node("a", "voter silent"), B, C, D, node("x", "voter")], "remove a"),
         ("six members, the absent of six", [L, A, node("b", "voter absent"), C, D, node("x", "voter")], "remove b"),
@@ -116,20 +118,41 @@ def test_voter_count() -> None:
         ("a witness that is three of three", [L, A, node("z", "voter witness")], "nothing"),
         ("one of two has resigned", [L, node("a", "voter resigned")], "remove a"),
         ("one of two has resigned and gone", [L, node("a", "voter resigned silent")], "remove a"),
-        ("one of three has resigned", [L, A, node("b", "voter resigned")], "remove b"),
+        ("one of three has resigned", [L, A, node("b", "voter resigned")], "remove a"),
+        ("one of three has resigned and gone", [L, A, node("b", "voter resigned absent")], "remove b"),
         (
             "one of three has resigned, another is away",
             [L, node("a", "voter absent"), node("b", "voter resigned")],
-            "nothing",
+            "remove a",
         ),
         ("its place is taken by another", [L, A, node("b", "resigned"), node("x")], "promote x"),
         ("it is not promoted before it registers again", [L, node("a", "resigned")], "nothing"),
-        ("and is afterwards", [L, node("a")], "promote a"),
-        ("the leader has resigned", [LEADER_RESIGNED, A], "hand over"),
-        ("the leader has resigned, and no other is there", [LEADER_RESIGNED, node("a", "voter absent")], "nothing"),
+        ("and is afterwards", [L, node("a"), node("b")], "promote a"),
+        ("the leader has resigned", [LEADER_RESIGNED, A], "hand over to a"),
+        ("the leader has resigned, and no other is there", [LEADER_RESIGNED, node("a", "voter absent")], "remove a"),
         ("the leader has resigned, and is alone", [LEADER_RESIGNED], "nothing"),
-        ("all have resigned", [LEADER_RESIGNED, node("a", "voter resigned")], "nothing"),
-        ("all have resigned, and one is away", [LEADER_RESIGNED, node("a", "voter resigned absent")], "nothing"),
+        ("all have resigned", [LEADER_RESIGNED, node("a", "voter resigned")], "remove a"),
+        ("all have resigned, and one is away", [LEADER_RESIGNED, node("a", "voter resigned absent")], "remove a"),
+        ("the only voter has resigned", [LEADER_RESIGNED, node("x", "new laptop")], "promote x"),
+        ("all have resigned, a learner too", [LEADER_RESIGNED, node("x", "resigned old")], "nothing"),
+        ("the best of those that resign keeps its vote", [LEADER_RESIGNED, node("a", "voter resigned old")], "hand over to a"),
+        ("a third is lost without a vote", [L, node("x"), node("y", "silent")], "nothing"),
+        (
+            "two of five resign, two have crashed",
+            [L, *(node(n, "voter resigned") for n in "ab"), *(node(n, "voter silent") for n in "cd")],
+            "remove c",
+        ),
+        ("a server beside a laptop", [node("l", "voter laptop old"), node("x")], "promote x"),
+        ("a server that is not steady yet", [node("l", "voter laptop"), node("x", "new")], "nothing"),
+        ("then the server leads", [node("l", "voter laptop"), A], "hand over to a"),
+        ("a desktop beside a laptop", [node("l", "voter laptop"), node("x", "desktop")], "promote x"),
+        ("a laptop beside a server", [L, node("x", "laptop old")], "nothing"),
+        ("the server that has been up longer", [L, node("x", "old")], "promote x"),
+        ("a server before a witness", [node("l", "voter witness old"), node("x")], "promote x"),
+        ("a laptop of three falls silent", [L, A, node("b", "voter laptop absent")], "remove b"),
+        ("a laptop of four falls silent", [L, A, node("b", "laptop absent"), node("x", "new")], "promote x"),
+        ("a server replaces a laptop", [L, A, node("b", "voter laptop"), node("x")], "promote x"),
+        ("then the laptop goes", [L, A, node("b", "voter laptop"), node("x", "voter")], "remove b"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )  # fmt: skip
@@ -141,14 +164,14 @@ def test_decide(what: str, nodes: list[PeerStatus], decided: str) -> None:
 @pytest.mark.parametrize(
     ("nodes", "why"),
     [
-        ([L, node("x")], "only 1 of 2 voters are set"),
-        ([L, A, node("b", "voter silent"), node("x")], "b has been silent for 10 s"),
+        ([L, node("x"), node("y")], "only 1 of 3 voters are set"),
+        ([L, A, node("b", "voter silent"), node("x")], "it replaces b"),
         ([L, A, node("b", "voter silent"), node("x", "voter")], "it has been silent for 10 s"),
-        ([L, A, B, C], "there are 4 voters instead of 3"),
-        ([L, A, node("b", "voter gone")], "it is not a member of the cluster"),
-        ([L, node("a", "voter resigned")], "it has shut down"),
-        ([LEADER_RESIGNED, A], "it is shutting down"),
-        ([LEADER_GONE, A], "it was removed from the cluster"),
+        ([L, A, B, C], "3 voters are enough"),
+        ([L, node("b", "voter gone")], "it is not a member of the cluster"),
+        ([L, node("a", "voter resigned")], "it has given up its vote"),
+        ([L, A], "one voter is enough"),
+        ([LEADER_GONE, A], "it is not a member of the cluster"),
     ],
 )
 def test_decision_reason(nodes: list[PeerStatus], why: str) -> None:
