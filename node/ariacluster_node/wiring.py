@@ -52,6 +52,7 @@ from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.gateway.origin_probe import OriginProbe
 from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.standalone.service import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import TaskErrors
@@ -138,6 +139,7 @@ class Wiring:
     def cluster_services(self) -> list[Service]:
         """List the background services that run while the node is in a cluster. They start again in the next one."""
         services: list[Service] = [
+            self.standalone.run,
             self.local_node.run,
             self.voter_changes.run,
             self.task_scheduler.run,
@@ -206,8 +208,16 @@ class Wiring:
             multicast=settings.mdns,
             invited_by=tuple(settings.join),
         )
+        self.standalone = Standalone(replica, self.local_node, adapters.data_folder, adapters.stored_files)
         self.cluster_merge = ClusterMerge(
-            self.local_node, replica, self.discovered, self.bootstrap, adapters.data_folder, clock, self.credentials
+            self.local_node,
+            replica,
+            self.discovered,
+            self.bootstrap,
+            adapters.data_folder,
+            clock,
+            self.credentials,
+            self.standalone.export,
         )
         self.voter_changes = VoterChanges(replica, clock)
         self.lost_node_monitor = LostNodeMonitor(

@@ -76,7 +76,7 @@ async def catch_up_middleware(request: web.Request, handler: Handler) -> web.Str
     try:
         return await handler(request)
     except (NotFound, Conflict):
-        if not request.get(STALE_READ):
+        if not request.get(STALE_READ) or request.app[SERVICES].replica.decides_alone(request.match_info.get("id", "")):
             raise
     if not await request.app[SERVICES].replica.try_sync():
         raise NotReady("cluster.not_current")

@@ -14,7 +14,7 @@ routes = Routes()
 
 NO_LEADER = Parameter(
     "no_leader",
-    "Also succeed without a leader: reads and running downloads don't need one.",
+    "Also succeed without a leader: reads and downloads don't need one.",
     {"type": "string", "enum": [""]},
 )
 
@@ -48,7 +48,9 @@ async def readyz(request: web.Request) -> web.Response:
         raise NotReady("cluster.searching")
     if status.leader is None and "no_leader" not in request.query:
         raise NoLeader("cluster.electing")
-    if not (status.ready and services.replica.knows_time.is_set()):
+    if status.leader is None and services.replica.standalone:
+        return json_response(Health("ready"))
+    if not (services.replica.ready and services.replica.knows_time.is_set()):
         raise NotReady("cluster.catching_up")
     if status.leader is not None and services.local_node.is_joining:
         raise NotReady("cluster.joining")

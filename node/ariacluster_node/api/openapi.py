@@ -102,7 +102,7 @@ def _operation(operation: Operation, schemas: Schemas) -> Json:
         "tags": [operation.path.split("/")[1].split(".")[0]],
         "summary": operation.summary,
         "parameters": [_parameter(parameter) for parameter in operation.all_parameters()],
-        "responses": {str(operation.status): _response(operation, schemas)} | _errors(operation, schemas),
+        "responses": _successes(operation, schemas) | _errors(operation, schemas),
     }
     if files.RANGE in operation.parameters:
         partial = {
@@ -127,6 +127,14 @@ def _parameter(parameter: Parameter) -> Json:
         "description": parameter.description,
         "schema": parameter.schema,
     }
+
+
+def _successes(operation: Operation, schemas: Schemas) -> Json:
+    responses = {str(operation.status): _response(operation, schemas)}
+    if operation.standalone_status:
+        description = "The node has no leader. It has stored the change, and hands it over to the cluster later."
+        responses[str(operation.standalone_status)] = _response(operation, schemas) | {"description": description}
+    return responses
 
 
 def _response(operation: Operation, schemas: Schemas) -> Json:

@@ -41,6 +41,7 @@ class Operation(NamedTuple):
 
     `response`: type of the JSON body, or a tuple of media types followed by the type of the content. `local`: the handler
     neither waits for confirmed writes nor makes one, so it has none of their parameters and errors.
+    `standalone_status`: replaces `status` if only this node has stored the change, because it has no leader.
     """
 
     method: str
@@ -48,6 +49,7 @@ class Operation(NamedTuple):
     summary: str
     response: Any
     status: int = 200
+    standalone_status: int = 0
     body: Any = None
     example: Any = None
     parameters: Sequence[Parameter] = ()

@@ -73,11 +73,12 @@ async def read_services(request: web.Request) -> Services:
     return services
 
 
-async def write_services(request: web.Request) -> Services:
+async def write_services(request: web.Request, *, fall_back: bool = False) -> Services:
     """Return the services for a write that depends on the current state, for example on a task just added at another node.
 
-    Raises the same errors as the write if this node's copy can't be brought up to date.
+    Raises the same errors as the write if this node's copy can't be brought up to date. `fall_back`: a standalone node
+    may make this write to its own tasks.
     """
     services = request.app[SERVICES]
-    await services.replica.sync_for_write()
+    await services.replica.sync_for_write(fall_back=fall_back)
     return services

@@ -97,6 +97,7 @@ async def status(request: web.Request) -> web.Response:
     "Add a task",
     resources.TaskResource,
     status=201,
+    standalone_status=202,
     body=TaskCreate,
     example=EXAMPLE_TASK,
     parameters=(KEY,),
@@ -108,7 +109,9 @@ async def submit(request: web.Request) -> web.Response:
     create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT_BYTES)
     task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=_is_from_owner(request))
     task = services.task_actions.show(task_id)
-    return json_response(task, status=201, headers={"Location": paths.TASK.format(id=task.id)})
+    return json_response(
+        task, status=202 if task.unsynced else 201, headers={"Location": paths.TASK.format(id=task.id)}
+    )
 
 
 @routes.operation(
@@ -150,7 +153,7 @@ async def import_list(request: web.Request) -> web.Response:
 )
 async def bulk(request: web.Request) -> web.Response:
     async with parse_batch(request, BulkRequest) as body:
-        services = await write_services(request)
+        services = await write_services(request, fall_back=True)
         if body.action == "move":
             await services.heartbeats.refresh()
         return json_response(await services.bulk_actions.run_action(body))
@@ -243,7 +246,7 @@ async def live(request: web.Request) -> web.Response:
 )
 async def edit(request: web.Request) -> web.Response:
     patch = await parse_body(request, TaskPatch)
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.edit(request.match_info["id"], patch))
 
 
@@ -258,7 +261,7 @@ async def edit(request: web.Request) -> web.Response:
 )
 async def remove(request: web.Request) -> web.Response:
     data = bool_param(request, "data")
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response({"message": await services.task_actions.remove(request.match_info["id"], data=data)})
 
 
@@ -292,7 +295,7 @@ async def move(request: web.Request) -> web.Response:
 )
 async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.relink(request.match_info["id"], body))
 
 
@@ -304,7 +307,7 @@ async def relink(request: web.Request) -> web.Response:
     errors=(InvalidTransition,),
 )
 async def keep(request: web.Request) -> web.Response:
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.keep(request.match_info["id"]))
 
 
@@ -319,7 +322,7 @@ async def keep(request: web.Request) -> web.Response:
 )
 async def trust(request: web.Request) -> web.Response:
     body = await parse_body(request, TrustRequest)
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.trust(request.match_info["id"], body))
 
 
@@ -339,7 +342,7 @@ for action in paths.TASK_ACTIONS:
 
 @routes.post(ANY_TASK_ACTION)
 async def run_action(request: web.Request) -> web.Response:
-    services = await write_services(request)
+    services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
 
 

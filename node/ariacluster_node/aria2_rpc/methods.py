@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable, UnknownOutcome
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FINAL, TRANSITIONS, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -206,8 +206,10 @@ class Aria2Methods:
         soon, a read returns a stale result, but never a stale error: clients forget a GID that is reported as unknown."""
         if method.sync and self._synced_at < received_at:  # one confirmation serves all calls of a request
             if is_write:
-                await self._replica.sync_for_write()
+                await self._replica.sync_for_write(fall_back=method.run != self._change_global_option)
             elif not await self._replica.try_sync():
+                if self._replica.standalone:
+                    return await method.run(*arguments)
                 if self._replica.ready:  # a starting node lacks tasks, and aria2's RPC can't mark a result as stale
                     with suppress(RpcError):
                         return await method.run(*arguments)
@@ -307,7 +309,9 @@ class Aria2Methods:
     async def _change_all(self, command: Callable[[str], Command], states: Iterable[TaskState]) -> str:
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
-        await self._replica.propose_many([command(task_id) for task_id in task_ids], at_once=MAX_IN_FLIGHT)
+        outcomes = await self._replica.propose_many([command(task_id) for task_id in task_ids], at_once=MAX_IN_FLIGHT)
+        if any(outcome and outcome.code == NoQuorum.code for outcome in outcomes):
+            raise NoQuorum("standalone.own_only")
         return "OK"
 
     async def _remove_result(self, gid: str) -> str:
@@ -463,6 +467,8 @@ class Aria2Methods:
         found = [task_id for task_id in tasks if task_id.startswith(wanted)] if len(wanted) < 16 else []
         if len(found) > 1:
             raise RpcError(f"GID {gid} is not unique")
+        if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
+            raise NoQuorum("standalone.unknown_task", id=gid)
         if not found:
             raise RpcError(f"GID {gid} is not found")
         return tasks[found[0]]

@@ -96,10 +96,10 @@ class LocalNode:
         changed = WakeEvent()
         self._replica.consensus.on_change(changed)
         last_reason = ""
-        while not self._replica.ready:
+        while not self._replica.consensus.status().ready:
             await changed.wait(POLL_INTERVAL_S)
-            if self._replica.status and not self._replica.ready:
-                reason = "waiting for the log" if self._replica.status.leader else "waiting for a leader"
+            if not self._replica.consensus.status().ready:
+                reason = "waiting for the log" if self._replica.has_leader else "waiting for a leader"
                 last_reason = self._log_once(last_reason, reason)
         if self.membership is not None:
             await self._data_folder.record_log(self.membership.cluster_id)
@@ -115,7 +115,7 @@ class LocalNode:
     def is_joining(self) -> bool:
         """Whether this node isn't a full member yet, or the cluster waits for it to get the three voters that survive a
         failure."""
-        status, members, me = self._replica.status, self._replica.state.members, self.member.id
+        status, members, me = self._replica.status, self._replica.committed.members, self.member.id
         if status is None or me not in members:
             return not self._registered
         if members[me].vote_released:
@@ -126,7 +126,7 @@ class LocalNode:
         return status.voters != (me,) and len(status.voters) < 3 <= available
 
     def _is_registered(self) -> bool:
-        known = self._replica.state.members.get(self.member.id)
+        known = self._replica.committed.members.get(self.member.id)
         return known is not None and known == self.member.registered(known)
 
     @staticmethod

@@ -14,7 +14,7 @@ until the import is done, because its tasks aren't in the new state yet.
 
 import asyncio
 import hmac
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from itertools import islice
 
 import msgspec
@@ -29,11 +29,10 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Proposal, Refusal
+from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge_rules import export_commands, without_history
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
 from ariacluster_node.system.node_info import Membership, NodeInfo
@@ -82,7 +81,10 @@ class ClusterMerge:
         data_folder: DataFolder,
         clock: Clock,
         credentials: CredentialStore,
+        known_state: Callable[[], Awaitable[ClusterState]],
     ) -> None:
+        """`known_state` returns the state with the tasks that the cluster doesn't have yet."""
+        self._known_state = known_state
         self._local_node = local_node
         self._replica = replica
         self._discovered = discovered
@@ -280,7 +282,7 @@ class ClusterMerge:
         """Replace a cluster without a majority by a new one with the cluster state. Returns once that is done."""
         if self._local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
-        if not self._replica.quorum_lost():
+        if self._replica.has_leader or not (self._replica.quorum_lost() or self._replica.standalone):
             raise Conflict("merge.has_majority")
         into = self._bootstrap.create_membership(recovered_from=self._local_node.membership.cluster_id)
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
@@ -323,12 +325,7 @@ class ClusterMerge:
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
-        state = self._replica.state
-        if (before := await self._data_folder.pending_import(left.cluster_id)) is not None:
-            # An earlier import into the cluster that it leaves may not be complete.
-            older = await asyncio.to_thread(log_codec.decode_snapshot, before.chunks)
-            state = await asyncio.to_thread(_combined, state, older, before.source)
-        taken = snapshot.take(state)
+        taken = snapshot.take(await self._known_state())
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
 
@@ -342,7 +339,7 @@ class ClusterMerge:
         if pending_import is not None:
             state = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same state, so one import is enough. After a recovery they differ.
-            if state.successor is None or not self._replica.state.merged_clusters.get(pending_import.source):
+            if state.successor is None or not self._replica.committed.merged_clusters.get(pending_import.source):
                 await self._import_saved(state, pending_import.source)
             await self._data_folder.drop_pending_import()
             log.info("state imported", tasks=len(state.tasks), source=pending_import.source)
@@ -377,16 +374,6 @@ class ClusterMerge:
             except AriaClusterError as error:
                 log.info("state import delayed", reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
-
-
-def _combined(state: ClusterState, older: ClusterState, source: str) -> ClusterState:
-    """Return a copy of `state` with the tasks of `older`. The copy is open even if `state` was merged: the other members don't
-    bring the tasks of `older`, so it must be imported in any case."""
-    both = log_codec.decode_snapshot(log_codec.encode_snapshot(snapshot.take(state)))
-    both.successor = None
-    apply(both, Proposal(id="together", at=0, node="", commands=tuple(export_commands(older, source))))
-    both.recent_proposals.pop("together")
-    return both
 
 
 def _without_history(command: Command) -> Command:

@@ -127,7 +127,7 @@ class ClusterStatus:
             version=self._local_node.member.version,
             problems=[to_text(problem) for problem in problems],
             problem_codes=problems,
-            revision=status.applied if (status := self._replica.status) else 0,
+            revision=self._replica.local_revision + (status.applied if (status := self._replica.status) else 0),
             speed_limit=current_limit(state.settings, minute),
             slow_mode=is_slow(state.settings, minute),
         )
@@ -145,6 +145,8 @@ class ClusterStatus:
             members=len(self._replica.state.members),
             has_quorum=consensus.has_quorum if consensus else False,
             missing=self._missing(),
+            standalone=self._replica.standalone,
+            unsynced_tasks=len(self._replica.unsynced),
             others=[
                 OtherClusterResource(
                     id=nodes[0].cluster_id,

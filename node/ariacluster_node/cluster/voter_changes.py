@@ -66,7 +66,7 @@ class VoterChanges:
         done, or if nobody can take over. `run` may have ended.
 
         A learner does the same, because the leader may be promoting it right now."""
-        status, me, members = self._replica.status, self._replica.node_id, self._replica.state.members
+        status, me, members = self._replica.status, self._replica.node_id, self._replica.committed.members
         if status is None or not status.has_quorum or not members.keys() - {me}:
             return
         if not suspends and voter_selection.keeps_vote_over_restart(me, members.values(), status.voters):
@@ -101,7 +101,7 @@ class VoterChanges:
             self._steady_since.clear()
             return []
         now = self._clock.monotonic()
-        members = self._replica.state.members
+        members = self._replica.committed.members
         followers = {follower.node: follower for follower in self._replica.consensus.followers()}
         steady = {node for node, f in followers.items() if f.connected and f.lag <= MAX_LAG_ENTRIES}
         self._steady_since = {node: self._steady_since.get(node, now) for node in sorted(steady)}

@@ -68,7 +68,7 @@ class Notifications:
         retry_s = PAUSE_S
         while True:
             await self._wake.wait(retry_s, at_least=PAUSE_S)
-            failed = self._replica.is_active_leader and not await self.send_pending()
+            failed = self._replica.leads_tasks and not await self.send_pending()
             retry_s = min(2 * retry_s, MAX_RETRY_S) if failed else PAUSE_S
 
     async def send_pending(self) -> bool:

@@ -212,11 +212,11 @@ class EventHub:
     ) -> AsyncIterator[Subscription]:
         """Subscribe while the block runs. Raises `Overloaded` if there are too many subscribers, `NotReady` if this
         node has no history yet: all of it would look new."""
-        if not self._replica.ready or (since or 0) > self._history.newest:
+        if not self._replica.standalone and (not self._replica.ready or (since or 0) > self._history.newest):
             # This node is starting, another one was ahead of it, or the subscriber comes from another cluster.
             with contextlib.suppress(AriaClusterError):
                 await self._replica.sync(timeout=CATCH_UP_S)
-        if not self._replica.ready and not self._history.newest:
+        if not (self._replica.ready or self._replica.standalone or self._history.newest):
             raise NotReady("cluster.not_current")
         if len(self._subscriptions) >= MAX_SUBSCRIPTIONS:
             raise Overloaded("request.many_subscribers", n=MAX_SUBSCRIPTIONS)

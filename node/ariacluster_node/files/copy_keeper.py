@@ -212,7 +212,7 @@ class CopyKeeper:
 
     @property
     def _may_work(self) -> bool:
-        return self._replica.ready and self._replica.import_done and self._away_since is None
+        return self._replica.has_own_tasks and self._away_since is None
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if self._started_at is None:
@@ -443,7 +443,7 @@ class CopyKeeper:
                     del self._removed[task_id]
                 await self._remove(task_ids, max_bytes=BLOCK_BYTES)
             with suppress(AriaClusterError):
-                if self._may_work:
+                if self._may_work and self._replica.ready:
                     state = self._replica.state
                     await self._files.discard_abandoned(state.members, state.removed_ids)
 

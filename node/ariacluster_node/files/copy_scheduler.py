@@ -83,7 +83,7 @@ class CopyScheduler:
 
     async def _round(self) -> None:
         due, self._due = self._due, set()
-        state, now, leads = self._replica.state, asyncio.get_running_loop().time(), self._replica.is_active_leader
+        state, now, leads = self._replica.state, asyncio.get_running_loop().time(), self._replica.leads_tasks
         free = free_space(decisions.candidates(state, self._node_status.views())) if leads else {}
         available = set(free) if leads else None
         if now >= self._next_full_check or available != self._available:
@@ -106,7 +106,7 @@ class CopyScheduler:
                     self._lacking[task_id] = None
                 else:
                     self._lacking.pop(task_id, None)
-                if task and leads and self._replica.is_active_leader:
+                if task and leads and self._replica.leads_tasks:
                     commands += (planned := copy_placement.plan(task, folders, free))
                     for folder in free.keys() & {one.folder for one in planned if isinstance(one, WantCopy)}:
                         free[folder] -= size_of(task)

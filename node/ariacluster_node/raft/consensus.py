@@ -91,7 +91,9 @@ class PySyncObjConsensus:
         self._has_leader = asyncio.Event()
         self._moved = asyncio.Event()
         self._changing = False
-        self._status = ConsensusStatus(me=me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False)
+        self._status = ConsensusStatus(
+            me=me, leader=None, term=0, voters=(), applied=0, has_quorum=False, ready=False, replayed=False
+        )
 
     async def start(self) -> None:
         check_version()
@@ -233,6 +235,7 @@ class PySyncObjConsensus:
             has_quorum=status.has_quorum,
             ready=status.ready,
             missing=status.missing,
+            replayed=status.replayed,
         )
         self._notify_if_changed(before)
 

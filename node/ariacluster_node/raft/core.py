@@ -79,6 +79,7 @@ class _SyncObj(Requests):
             )
         )
         self._reopen(bootstrap)
+        self._committed_at_start = self.__raftCommitIndex
 
     def connected(self, peer: str) -> None:
         node = peer_of(peer)
@@ -214,7 +215,8 @@ class _SyncObj(Requests):
         connected = {node.id for node in self.__connectedNodes} | {self._me}
         missing = tuple(voter for voter in voters if voter not in connected)
         has_quorum = bool(voters) and (leader is not None or len(voters) - len(missing) >= majority(voters))
-        seen = (leader, leads, self.__raftCurrentTerm, voters, changing, has_quorum, self._ready, missing)
+        replayed = self.__raftLastApplied >= self._committed_at_start
+        seen = (leader, leads, self.__raftCurrentTerm, voters, changing, has_quorum, self._ready, missing, replayed)
         if seen != self._seen:
             self._seen = seen
             self._host.changed(
@@ -227,6 +229,7 @@ class _SyncObj(Requests):
                     has_quorum=has_quorum,
                     ready=self._ready,
                     missing=missing,
+                    replayed=replayed,
                 )
             )
 

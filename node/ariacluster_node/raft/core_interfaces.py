@@ -47,6 +47,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     ready: bool = False
     missing: Voters = ()
     """Voters that this node has no link to."""
+    replayed: bool = False
+    """It has applied all entries that were committed when it started."""
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -44,7 +44,8 @@ class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
     `leader`: None if unknown, and on a leader that lost its majority. `voters`: sorted, from the latest configuration in the
     log, committed or not (Raft §4.1); empty on a learner that has no log yet. `applied`: index of the last applied entry.
     `has_quorum`: a majority of the voters is reachable, as far as this node can tell. `missing`: the unreachable voters.
-    `ready`: the log on disk, and what the leader had at first contact, are applied.
+    `ready`: the log on disk, and what the leader had at first contact, are applied. `replayed`: the entries on
+    disk that are known to be committed are applied, which needs no leader.
     """
 
     me: str
@@ -55,6 +56,7 @@ class ConsensusStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_quorum: bool
     ready: bool
     missing: tuple[str, ...] = ()
+    replayed: bool = True
 
     @property
     def is_leader(self) -> bool:

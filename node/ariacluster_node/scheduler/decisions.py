@@ -31,7 +31,7 @@ from ariacluster_node.scheduler.placement import (
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Move, Release, UseSpare
 from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
-from ariacluster_node.state.queue import Origins, overtakes
+from ariacluster_node.state.queue import Origins, PendingQueue, overtakes
 from ariacluster_node.system.status_report import NodeView, StatusReport
 
 MAX_COMMANDS = 64
@@ -103,6 +103,13 @@ def decide(
     return _Decision(state, nodes, now, node_timeout, guard).commands()
 
 
+def decide_alone(
+    state: ClusterState, queue: PendingQueue, me: NodeView, now: int, *, guard: TaskGuard = nullcontext
+) -> list[Command]:
+    """Like `decide`, for the standalone node `me`: assign it the tasks of `queue` that it may run."""
+    return list(islice(_LocalDecision(state, [me], now, math.inf, guard).assign(queue), MAX_COMMANDS))
+
+
 class _Decision:
     """One decision. It keeps track of its own assignments, which the state does not have yet."""
 
@@ -131,7 +138,7 @@ class _Decision:
             self._use_spares(),
             self._unblock(),
             self._evacuate(),
-            self._assign(),
+            self.assign(self._state.queue),
             self._overtake(),
             self._balance(),
         ):
@@ -280,10 +287,10 @@ class _Decision:
         limit = c.slots + min(MAX_PREFETCH_TASKS, OVERTAKING_TASKS + c.completions_within(PREFETCH_S))
         return not c.unavailable_reason and overtaken > 0 and c.load - overtaken < limit
 
-    def _assign(self) -> Iterator[Command]:
+    def assign(self, queue: PendingQueue) -> Iterator[Command]:
         if not any(c.is_available for c in self._nodes.values()):
             return
-        walk = self._state.queue.walk(self._now)
+        walk = queue.walk(self._now)
         for place in walk:
             task = self._state.tasks[place.task_id]
             with self._guard(task.id):
@@ -343,8 +350,11 @@ class _Decision:
         if any((hold := self._state.holds.get(origin)) and hold.until > self._now for origin in origins):
             return None
         return allowed_connections(
-            task.spec, self._state.settings, lambda o: self._state.connections_to(o) + self._opened.get(o, 0)
+            task.spec, self._state.settings, lambda o: self._connections_to(o) + self._opened.get(o, 0)
         )
+
+    def _connections_to(self, origin: str) -> int:
+        return self._state.connections_to(origin)
 
     def _balance(self) -> Iterator[Command]:
         """Move tasks that wait in one node's queue to a free slot of another node. Once nothing is pending, also move
@@ -416,6 +426,14 @@ class _Decision:
     def _reachable(self, node: str | None) -> bool:
         view = self._views.get(node) if node else None
         return view is not None and view.online and node not in self._lost
+
+
+class _LocalDecision(_Decision):
+    """A decision of a standalone node. It never learns that the downloads of others end, so they must not hold it up."""
+
+    def _connections_to(self, origin: str) -> int:
+        own = (task for node in self._nodes for task in self._state.assigned_to(node))
+        return sum(task.connections or wanted_connections(task.spec) for task in own if origin in origins_of(task.spec))
 
 
 class _Lengths:

@@ -29,7 +29,8 @@ MIN_PAUSE_S = 0.005
 
 
 class TaskScheduler:
-    """Assigns tasks. Runs on every node, but acts only on the leader. `node_timeout` (s) applies unless the cluster has one."""
+    """Assigns tasks. Runs on every node, but acts only on the leader, or on a standalone node for its own tasks.
+    `node_timeout` (s) applies unless the cluster has one."""
 
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock, *, node_timeout: float) -> None:
         self._replica = replica
@@ -47,12 +48,11 @@ class TaskScheduler:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        await self._replica.knows_time.wait()
         while True:
             await self._wake.wait(self._pause(), at_least=MIN_PAUSE_S)
             self._node_status.set_leading(self._replica.is_active_leader)
             try:
-                if self._replica.is_active_leader and (commands := self._decide()):
+                if commands := self._decide():
                     await self._propose(commands)
                 await self._errors.report()
             except AriaClusterError as error:
@@ -67,9 +67,13 @@ class TaskScheduler:
         return min(SCHEDULE_INTERVAL, (due - now) / 1000) if due is not None and due > now else SCHEDULE_INTERVAL
 
     def _decide(self) -> list[Command]:
-        state = self._replica.state
+        replica, state, now = self._replica, self._replica.state, self._clock.now()
+        if replica.fallback and replica.standalone:
+            me = self._node_status.view(replica.node_id)
+            return decisions.decide_alone(state, replica.fallback.queue, me, now, guard=self._errors.guard)
+        if not (replica.leads_tasks and replica.knows_time.is_set()):
+            return []
         node_timeout = self._node_timeout if state.settings.node_timeout is None else state.settings.node_timeout
-        now = self._clock.now()
         if rewind := deadline_correction.check(state, now):
             log.warning("time went back, correcting deadlines", seconds=(state.latest_at - now) // 1000)
             return [rewind]

@@ -187,14 +187,17 @@ def _import_task(state: ClusterState, command: ImportTask, _at: int) -> Outcome:
         return Refusal("task_removed", message("refused.import_removed", id=command.imported.id))
     if not merge_rules.has_valid_counters(command.imported):
         return Refusal("invalid_input", message("refused.counters", id=command.imported.id))
-    state.latest_at = max(state.latest_at, command.imported.updated_at)  # the other cluster had its own time
-    known = state.tasks.get(command.imported.id)
+    known, task = state.tasks.get(command.imported.id), command.imported
+    if command.replaces is not None and command.replaces != merge_rules.task_hash(known):
+        return Refusal("conflict", message("refused.edited", id=task.id))
+    state.latest_at = max(state.latest_at, task.updated_at)  # the other cluster had its own time
     if known is None:
-        state.put(msgspec.structs.replace(command.imported, seq=state.next_seq))
+        state.put(msgspec.structs.replace(task, seq=state.next_seq))
         state.next_seq += 1
-    elif (
-        merged := msgspec.structs.replace(merge_rules.resolve_conflict(known, command.imported), seq=known.seq)
-    ) != known:
+        return None
+    if command.replaces is None:
+        task = merge_rules.resolve_conflict(known, task)
+    if (merged := msgspec.structs.replace(task, seq=known.seq)) != known:
         state.put(merged)
     return None
 

@@ -439,10 +439,14 @@ class ImportUsage(msgspec.Struct, frozen=True, tag="import_usage"):
     usage: DayUsage
 
 
-class ImportTask(msgspec.Struct, frozen=True, tag="import_task"):
-    """Import a task of another cluster with its history and its running attempt; see `merge_rules`."""
+class ImportTask(msgspec.Struct, frozen=True, omit_defaults=True, tag="import_task"):
+    """Import a task of another cluster with its history and its running attempt; see `merge_rules`.
+
+    `replaces`: for a task of a standalone node, the `task_hash` that it must have here; it then replaces that version.
+    """
 
     imported: Task = msgspec.field(name="row")
+    replaces: int | None = None
 
 
 class ImportRemovals(msgspec.Struct, frozen=True, tag="import_removals"):

@@ -18,6 +18,7 @@ from ariacluster_node.state.commands import (
     ImportUsage,
     RecordMerge,
 )
+from ariacluster_node.state.file_locations import short_hash
 
 _STATE_ORDER = (
     TaskState.PENDING,
@@ -39,6 +40,11 @@ def resolve_conflict(one: Task, other: Task) -> Task:
     one attempt the later state.
     """
     return max(one, other, key=_precedence)
+
+
+def task_hash(task: Task | None) -> int:
+    """Return a hash that changes with the task, but not with its `seq`; 0 for None."""
+    return short_hash(msgspec.structs.replace(task, seq=0)) + 1 if task else 0
 
 
 def combine_settings(own: ClusterSettings, imported: ClusterSettings) -> ClusterSettings:

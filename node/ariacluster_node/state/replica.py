@@ -2,8 +2,9 @@
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextvars import ContextVar
+from typing import Protocol
 
 import structlog
 
@@ -24,8 +25,19 @@ from ariacluster.messages import message
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus, ConsensusStatus
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import COMMAND_VERSION, Command, Outcome, Proposal, Refusal, required_version
+from ariacluster_node.state.commands import (
+    COMMAND_VERSION,
+    Command,
+    CopyCommand,
+    Outcome,
+    Proposal,
+    Refusal,
+    TaskCommand,
+    UseOrigin,
+    required_version,
+)
 from ariacluster_node.state.failure_commands import with_verdict
+from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.clock import Clock
 
@@ -69,11 +81,46 @@ MAX_IN_FLIGHT = 8
 """Concurrent proposals of one bulk request. More would delay other requests."""
 
 
+_ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin
+
+
+class Fallback(Protocol):
+    """Keeps a node working without a leader; see the package `standalone`."""
+
+    is_loaded: bool
+    """Whether `changes` has those of earlier runs."""
+
+    @property
+    def changes(self) -> Collection[str]:
+        """The ids of the tasks whose changes the cluster doesn't have yet."""
+
+    @property
+    def queue(self) -> PendingQueue:
+        """This node's own pending tasks, while it is standalone."""
+
+    def is_own(self, task: Task) -> bool:
+        """Return whether this node is standalone, and may change and run the task."""
+
+    def follow(self) -> None:
+        """Bring the local state up to date with the replicated one, except for its tasks."""
+
+    async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
+        """Apply the proposal to the local state and store the result. Return None if the node is not standalone any more.
+        Raises `UnknownOutcome` if the result could not be stored."""
+
+
 class Replica:
-    """This node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands."""
+    """This node's copy of the cluster state. Read `state` anywhere, but change it only by proposing commands.
+
+    While the node is `standalone`, `state` is a local copy with its own changes, and the log goes to `committed`.
+    """
 
     def __init__(self, node_id: str, clock: Clock) -> None:
-        self.state = ClusterState()
+        self.state: ClusterState = ClusterState()
+        self._committed: ClusterState | None = None
+        self.fallback: Fallback | None = None
+        self.local_revision = 0
+        """Increases with every change of `state` that doesn't come from the log."""
         self.node_id = node_id
         self._clock = clock
         self._consensus: Consensus | None = None
@@ -99,7 +146,7 @@ class Replica:
             # No node can read it, so skipping it keeps the copies equal.
             log.error("log entry skipped", index=index, reason=error.detail)
             return
-        applied = apply(self.state, proposal)
+        applied = apply(self.committed, proposal)
         if applied.faults:
             log.error(
                 "commands failed because of a bug, please report it",
@@ -110,13 +157,16 @@ class Replica:
         waiter = self._waiting.pop(proposal.id, None)
         if waiter is not None and not waiter.done():
             waiter.set_result(applied.outcomes)
+        if self.fallback and self.standalone:
+            self.fallback.follow()
+            applied = applied._replace(changes=())
         self._notify(applied)
 
     def supports(self, payload: bytes) -> bool:
         return log_codec.command_version_of(payload) <= COMMAND_VERSION
 
     def snapshot(self) -> Callable[[], Iterable[bytes]]:
-        taken = snapshot.take(self.state)
+        taken = snapshot.take(self.committed)
         return lambda: log_codec.encode_snapshot(taken)
 
     def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
@@ -124,16 +174,78 @@ class Replica:
         return lambda: self._replace(state)
 
     def _replace(self, state: ClusterState) -> None:
-        old, self.state = self.state, state
-        if old.tasks:
-            # Deallocating 100,000 tasks at once would block the event loop. `clear` releases them gradually.
-            asyncio.get_running_loop().run_in_executor(None, old.clear)
-        for proposal_id in [known for known in self._waiting if known in self.state.recent_proposals]:
+        _discard(self.committed)
+        if self.fallback and self.standalone:
+            self._committed = state
+            self.fallback.follow()
+        else:
+            self.state = state
+        for proposal_id in [known for known in self._waiting if known in state.recent_proposals]:
             # The snapshot contains this node's proposal, so `apply` won't be called for it.
             waiter = self._waiting.pop(proposal_id)
             if not waiter.done():
-                waiter.set_result(self.state.recent_proposals[proposal_id])
+                waiter.set_result(state.recent_proposals[proposal_id])
         self._notify(None)
+
+    # -- without a leader -----------------------------------------------------------------------------------------
+
+    @property
+    def committed(self) -> ClusterState:
+        """The state that the log has produced."""
+        return self._committed or self.state
+
+    @property
+    def standalone(self) -> bool:
+        return self._committed is not None
+
+    @property
+    def unsynced(self) -> Collection[str]:
+        """The ids of the tasks that this node has added, changed or removed, and that the cluster doesn't know yet."""
+        return self.fallback.changes if self.fallback else ()
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether this node works on the replicated state, and has nothing to hand over."""
+        return self.fallback is None or (self.fallback.is_loaded and not self.standalone and not self.unsynced)
+
+    @property
+    def is_switching(self) -> bool:
+        """Whether this node is about to become standalone, or to hand its changes over."""
+        if self.fallback is None or self.status is None:
+            return False
+        return not (self.is_synced if self.has_leader else self.standalone)
+
+    def decides_alone(self, task_id: str) -> bool:
+        """Return whether this node is standalone, and the task is its own or known to be removed."""
+        if self.fallback is None or not self.standalone:
+            return False
+        task = self.state.tasks.get(task_id)
+        return self.fallback.is_own(task) if task else task_id in self.state.removed_ids
+
+    def use_local(self, state: ClusterState) -> None:
+        """Become standalone on this copy of the state."""
+        self._committed, self.state = self.state, state
+        self.notify_local(None)
+
+    def use_committed(self) -> None:
+        """Return to the replicated state."""
+        if self.standalone:
+            _discard(self.state)
+            self.state, self._committed = self.committed, None
+        self.notify_local(None)
+
+    def notify_local(self, applied: ApplyResult | None) -> None:
+        self.local_revision += 1
+        self._notify(applied)
+
+    def needs_cluster(self) -> str:
+        """Return the message for a change that is refused because there is no leader."""
+        lost = self.quorum_lost()
+        return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
+
+    async def _wait_for_switch(self, deadline: float) -> None:
+        while self.is_switching and self._clock.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(RETRY_DELAY_S / 5)
 
     # -- for the services -----------------------------------------------------------------------------------------
 
@@ -146,6 +258,7 @@ class Replica:
 
     def clear(self) -> None:
         """Start with an empty state, for another cluster."""
+        self._committed = None
         self._replace(ClusterState())
 
     def watch(self, callback: Callable[[ApplyResult | None], None]) -> None:
@@ -169,15 +282,31 @@ class Replica:
         return self._consensus.status() if self._consensus else None
 
     @property
-    def ready(self) -> bool:
+    def has_leader(self) -> bool:
         status = self.status
-        return status is not None and status.ready
+        return status is not None and status.leader is not None
+
+    @property
+    def ready(self) -> bool:
+        """Whether `state` is the replicated one, and has caught up with a leader since this node started."""
+        status = self.status
+        return status is not None and status.ready and self.is_synced
+
+    @property
+    def has_own_tasks(self) -> bool:
+        """Whether `state` has all tasks that this node works on."""
+        return self.standalone or (self.ready and self.import_done)
 
     @property
     def is_active_leader(self) -> bool:
         """Whether this node may act for the cluster: it is the leader, is up to date, and no other node can be leader."""
         status = self.status
         return status is not None and status.is_leader and status.ready and self.consensus.holds_lease()
+
+    @property
+    def leads_tasks(self) -> bool:
+        """Whether this node is the active leader, and `state` has the cluster's tasks."""
+        return self.is_active_leader and self.is_synced
 
     def is_assigned_here(self, task: Task) -> bool:
         """Return whether this attempt of the task is still assigned to this node."""
@@ -206,6 +335,7 @@ class Replica:
         or `UnknownOutcome` if that can't be confirmed in time."""
         if not self.import_done:
             raise NotReady("cluster.not_current")
+        deadline = self._clock.monotonic() + timeout
         try:
             await self.consensus.barrier(timeout=timeout)
         except (NoLeader, UnknownOutcome) as error:
@@ -213,6 +343,7 @@ class Replica:
             if status is not None and not status.has_quorum:
                 raise NoQuorum("cluster.outdated") from None
             raise error
+        await self._require_synced(deadline)
 
     async def try_sync(self, *, timeout: float = TRY_SYNC_TIMEOUT) -> bool:
         """Like `sync`, but return False instead of raising an error, and soon."""
@@ -224,32 +355,57 @@ class Replica:
             return False
         return True
 
-    async def sync_for_write(self, *, timeout: float = PROPOSE_TIMEOUT) -> None:
+    async def sync_for_write(self, *, timeout: float = PROPOSE_TIMEOUT, fall_back: bool = False) -> None:
         """Like `sync`, for a write that depends on the current state. Raises `NoLeader`, `NoQuorum` or `NotReady`, like the
-        write itself."""
+        write itself. `fall_back`: the write is about tasks, so it is also enough that this node is standalone."""
+        if fall_back and self.fallback:
+            await self._sync_or_fall_back(timeout)
+            return
+        deadline = self._clock.monotonic() + timeout
         if not self.import_done:
             raise NotReady("cluster.not_current")
-        await self._catch_up(timeout)
+        await self.catch_up(timeout)
         await self._wait_for_time(timeout)
+        await self._require_synced(deadline)
+
+    async def _sync_or_fall_back(self, timeout: float) -> None:
+        deadline = self._clock.monotonic() + timeout
+        while True:
+            await self._wait_for_switch(deadline)
+            try:
+                if not self.standalone:
+                    await self.sync_for_write(timeout=QUORUM_TIMEOUT)
+                return
+            except (NoLeader, NotReady):
+                if self._clock.monotonic() >= deadline:
+                    raise
+            await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _require_synced(self, deadline: float) -> None:
+        if not self.is_synced:
+            await self._wait_for_switch(deadline)
+        if not self.is_synced:
+            raise NotReady("cluster.not_current")
 
     async def _wait_for_time(self, timeout: float) -> None:
         if self.knows_time.is_set():
             return
-        await self._catch_up(timeout)  # the leader passes the time on, so without one, fail as a proposal would
+        await self.catch_up(timeout)  # the leader passes the time on, so without one, fail as a proposal would
         try:
             async with asyncio.timeout(timeout):
                 await self.knows_time.wait()
         except TimeoutError:
             raise NotReady("cluster.not_current") from None
 
-    async def _catch_up(self, timeout: float) -> None:
+    async def catch_up(self, timeout: float = PROPOSE_TIMEOUT) -> None:
+        """Return once `committed` is up to date. Raises `NoLeader` or `NoQuorum`."""
         deadline = self._clock.monotonic() + timeout
         while (left := deadline - self._clock.monotonic()) > 0:
             try:
                 return await self.consensus.barrier(timeout=min(left, QUORUM_TIMEOUT))
             except (NoLeader, UnknownOutcome):
-                if lost := self.quorum_lost():
-                    raise NoQuorum("cluster.nothing_changed", reason=lost) from None
+                if self.quorum_lost():
+                    raise NoQuorum(self.needs_cluster()) from None
             await asyncio.sleep(RETRY_DELAY_S)
         raise NoLeader("cluster.no_leader")
 
@@ -259,14 +415,22 @@ class Replica:
         Raises `NoLeader`, `NoQuorum`, `Overloaded` or `NotReady` if nothing was committed, `UnknownOutcome` if that is
         unknown or only a part was, `InvalidInput` if a command is too large, and `UnsupportedCommand` if a member doesn't
         support it.
+
+        Without a leader, commands about tasks go to the local state, which refuses those that need the cluster.
         """
-        await self._wait_for_time(timeout)
-        self._check_supported(commands)
+        return await self._propose(commands, timeout, self._may_fall_back(commands))
+
+    async def propose_to_cluster(self, commands: Sequence[Command]) -> list[Outcome]:
+        """Like `propose`, but never to the local state."""
+        return await self._propose(commands, PROPOSE_TIMEOUT, fall_back=False)
+
+    async def _propose(self, commands: Sequence[Command], timeout: float, fall_back: bool) -> list[Outcome]:
+        await self._prepare(commands, timeout, fall_back)
         outcomes: list[Outcome] = []
         now = self._clock.now()
         for proposal, payload in self._parts(tuple(with_verdict(self.state, command, now) for command in commands)):
             try:
-                outcomes += await self._commit(proposal, payload, timeout)
+                outcomes += await self._commit(proposal, payload, timeout, fall_back)
             except Unavailable:
                 if not outcomes:
                     raise
@@ -278,8 +442,8 @@ class Replica:
     ) -> list[Outcome]:
         """Like `propose`, with up to `at_once` log entries in flight, for thousands of commands. The order may change if the
         leader is lost meanwhile."""
-        await self._wait_for_time(timeout)
-        self._check_supported(commands)
+        fall_back = self._may_fall_back(commands)
+        await self._prepare(commands, timeout, fall_back)
         parts = self._parts(tuple(commands))
         committed: dict[int, tuple[Outcome, ...]] = {}
         problems: list[Unavailable | UnknownOutcome] = []
@@ -290,7 +454,7 @@ class Replica:
                 if problems:
                     return
                 try:
-                    committed[number] = await self._commit(proposal, payload, timeout)
+                    committed[number] = await self._commit(proposal, payload, timeout, fall_back)
                 except (Unavailable, UnknownOutcome) as error:
                     problems.append(error)
 
@@ -320,6 +484,17 @@ class Replica:
             except Conflict:
                 if not tries_left:
                     raise
+
+    def _may_fall_back(self, commands: Sequence[Command]) -> bool:
+        return self.fallback is not None and any(isinstance(command, _ABOUT_TASKS) for command in commands)
+
+    async def _prepare(self, commands: Sequence[Command], timeout: float, fall_back: bool) -> None:
+        """Wait until the commands can be proposed. A standalone node uses its own time."""
+        if not fall_back:
+            await self._wait_for_time(timeout)
+        elif not (self.knows_time.is_set() or self.standalone):
+            await self.sync_for_write(timeout=timeout, fall_back=True)
+        self._check_supported(commands)
 
     def _check_supported(self, commands: Sequence[Command]) -> None:
         """Raise an error that names the outdated members. The leader checks again; see `supports`."""
@@ -358,7 +533,7 @@ class Replica:
         )
         return proposal, log_codec.encode_proposal(proposal)
 
-    async def _commit(self, proposal: Proposal, payload: bytes, timeout: float) -> tuple[Outcome, ...]:
+    async def _commit(self, proposal: Proposal, payload: bytes, timeout: float, fall_back: bool) -> tuple[Outcome, ...]:
         """Commit one log entry. Retries keep its id, so it is applied only once."""
         waiter: asyncio.Future[tuple[Outcome, ...]] = asyncio.get_running_loop().create_future()
         self._waiting[proposal.id] = waiter
@@ -367,9 +542,11 @@ class Replica:
         delay = 0.0  # the first retry follows the loss of a leader, and waits for the next one anyway
         try:
             while (left := deadline - self._clock.monotonic()) > 0:
+                if fall_back and (outcomes := await self._apply_locally(proposal, unknown_outcome)) is not None:
+                    return outcomes
                 try:
-                    leads = (status := self.status) is not None and status.leader is not None
-                    await self.consensus.propose(payload, timeout=left if leads else min(left, QUORUM_TIMEOUT))
+                    patience = RETRY_DELAY_S if fall_back else QUORUM_TIMEOUT
+                    await self.consensus.propose(payload, timeout=left if self.has_leader else min(left, patience))
                     if not waiter.done():
                         # Not `wait_for`: on a time-out it would cancel the waiter, which the next try needs.
                         await asyncio.wait({waiter}, timeout=max(RETRY_DELAY_S, deadline - self._clock.monotonic()))
@@ -377,8 +554,8 @@ class Replica:
                         unknown_outcome = _unconfirmed()
                 except NoLeader as error:
                     unknown_outcome = unknown_outcome or error
-                    if not isinstance(unknown_outcome, UnknownOutcome) and (lost := self.quorum_lost()):
-                        raise NoQuorum("cluster.nothing_changed", reason=lost) from None
+                    if not (fall_back or isinstance(unknown_outcome, UnknownOutcome)) and self.quorum_lost():
+                        raise NoQuorum(self.needs_cluster()) from None
                 except UnknownOutcome:
                     unknown_outcome = _unconfirmed()
                 except Unavailable:
@@ -396,6 +573,13 @@ class Replica:
             self._waiting.pop(proposal.id, None)
             waiter.cancel()
 
+    async def _apply_locally(self, proposal: Proposal, earlier: AriaClusterError | None) -> tuple[Outcome, ...] | None:
+        """Return the outcomes; None unless this node is standalone. `earlier`: how the tries with a leader have ended."""
+        outcomes = await self.fallback.apply(proposal) if self.fallback and self.standalone else None
+        if isinstance(earlier, UnknownOutcome) and any(one and one.code == NoQuorum.code for one in outcomes or ()):
+            raise earlier
+        return outcomes
+
     def _notify(self, applied: ApplyResult | None) -> None:
         for watcher in self._watchers:
             try:
@@ -410,3 +594,9 @@ class Replica:
 
 def _unconfirmed() -> UnknownOutcome:
     return UnknownOutcome("cluster.unknown_outcome")
+
+
+def _discard(state: ClusterState) -> None:
+    """Deallocating 100,000 tasks at once would block the event loop. `clear` releases them gradually."""
+    if state.tasks:
+        asyncio.get_running_loop().run_in_executor(None, state.clear)

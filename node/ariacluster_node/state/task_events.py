@@ -46,6 +46,14 @@ KIND_BY_COMMAND: dict[type, Kind] = {
 }
 """Commands that always cause the same kind of event."""
 
+KIND_BY_STATE = {
+    TaskState.COMPLETED: Kind.TASK_COMPLETED,
+    TaskState.FAILED: Kind.TASK_FAILED,
+    TaskState.CANCELED: Kind.TASK_CANCELED,
+    TaskState.PAUSED: Kind.TASK_PAUSED,
+}
+"""The event for a task that a standalone node hands over, by the state that it has reached there."""
+
 NODE_KINDS = frozenset(
     {
         Kind.TASK_ASSIGNED,
@@ -64,8 +72,12 @@ NODE_KINDS = frozenset(
 def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind | None:
     """Return the kind of event that `command` caused by changing the task `before` to `after`; None if it is not worth
     an entry."""
+    if isinstance(command, ImportTask):
+        if command.replaces is None or after is None or (before and before.state is after.state):
+            return None
+        return KIND_BY_STATE.get(after.state, None if before else Kind.TASK_SUBMITTED)
     if before and after and after.state is TaskState.COMPLETED is not before.state:
-        return None if isinstance(command, ImportTask) else Kind.TASK_COMPLETED
+        return Kind.TASK_COMPLETED
     if isinstance(command, Cancel) and after and after.state is TaskState.COMPLETED:
         return None
     if (kind := KIND_BY_COMMAND.get(type(command))) is not None:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from ariacluster.domain.aria2_options import keeping_page
-from ariacluster.domain.errors import Conflict, InvalidTransition, NotFound, StaleAttempt, TaskNotFound
+from ariacluster.domain.errors import Conflict, InvalidTransition, NoQuorum, NotFound, StaleAttempt, TaskNotFound
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import FINAL, CopyJob, Task, TaskState, name_of, spec_hash
 from ariacluster.messages import message
@@ -168,6 +168,8 @@ class TaskActions:
         found = [t for i, t in tasks.items() if i.startswith(wanted)] if MIN_PREFIX <= len(wanted) < 16 else []
         if len(found) > 1:
             raise Conflict("refused.several_tasks", n=len(found), id=task_id)
+        if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
+            raise NoQuorum("standalone.unknown_task", id=task_id)
         if not found:
             raise TaskNotFound("refused.no_task", id=task_id)
         return found[0]
@@ -246,11 +248,15 @@ class TaskActions:
         resource = task_resource(
             task, progress, names, reason or self._reason(task, progress, candidates), state.settings
         )
+        if task.id in self._replica.unsynced:
+            fields["unsynced"] = True
         return msgspec.structs.replace(resource, **fields) if fields else resource
 
     def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
         """Say why a task waits or stalls; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
+            if self._replica.standalone and not self._replica.decides_alone(task.id):
+                return "waiting.cluster"
             return placement.explain(self._replica.state, task, candidates, self._clock.now())
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)

@@ -315,7 +315,9 @@ class Submissions:
         options["not_before"] = _to_ms(create.not_before)
         now = self._clock.now() if self._replica.knows_time.is_set() else 0
         spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
-        return self._encrypt(spec, repeats)
+        stored = self._encrypt(spec, repeats)
+        task_validation.validate_size(stored)  # a hand-over or merge needs room for the rest of the task
+        return stored
 
     def _encrypt(self, spec: TaskSpec, source: Task | None, entered: TaskSpec = EMPTY_SPEC) -> TaskSpec:
         """Return a new or changed task as it is stored. Raises `InvalidInput` if others could read the secrets that it has
@@ -362,7 +364,7 @@ class Submissions:
         """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during
         an import not even the log has all settings and members."""
         if self._replica.stale:
-            await self._replica.sync_for_write()
+            await self._replica.sync_for_write(fall_back=True)
 
     def _id_of(self, key: str) -> str:
         """Derive the task id from an Idempotency-Key, so that keys needn't be stored. The key may have been used in a cluster

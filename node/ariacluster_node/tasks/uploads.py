@@ -114,7 +114,7 @@ class Documents:
             if member.id in status.voters
         }
         missing = len(status.voters) // 2 + 1 - (me in status.voters)
-        if missing <= 0:
+        if missing <= 0 or self._replica.standalone:
             return
         async with asyncio.TaskGroup() as group:
             pending = {
@@ -129,7 +129,9 @@ class Documents:
             for send in pending:
                 send.cancel()
         if missing > 0:
-            raise NoQuorum("document.no_majority")
+            await self._replica.sync_for_write(fall_back=True)  # the leader may be gone as well
+            if not self._replica.standalone:
+                raise NoQuorum("document.no_majority")
 
     async def _send_to(self, api_address: str, digest: str, data: bytes) -> bool:
         try:

@@ -75,7 +75,7 @@ class Incidents:
             Kind.NODE_CLOCK_WRONG,
             Kind.NODE_CLOCK_RIGHT,
         )
-        lost = replica.quorum_lost()
+        lost = replica.quorum_lost() if replica.status and me in replica.status.voters else ""
         if lost and Kind.MAJORITY_LOST not in self._ongoing:
             log.warning("majority lost", reason=to_text(lost))
         self._track(lost, Kind.MAJORITY_LOST, Kind.MAJORITY_RESTORED)

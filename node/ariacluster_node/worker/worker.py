@@ -242,12 +242,12 @@ class Worker:
     async def _refresh_folders(self) -> bool:
         """Scan the staging folders if that is due. Return False while no plan can be made.
 
-        Only an up-to-date state may decide about folders: an old one would delete those of tasks it doesn't know yet.
+        Only a state with all of this node's tasks may decide about folders: it would delete those of the others.
         """
-        staging, ready = self._staging, self._replica.ready
-        if not self._replica.import_done or not (staging.is_scanned or ready):
+        staging = self._staging
+        if not self._replica.has_own_tasks:
             return False
-        if staging.is_due and ready:
+        if staging.is_due:
             await staging.scan(self._handoffs.states())
             for gid in self._aria2.forget_missing(staging.entries):
                 log.warning("staging folder missing", task=gid)
@@ -326,7 +326,13 @@ class Worker:
         )
         if faulty:
             planned = [kept for action in planned if (kept := self._filter_faulty(action)) is not None]
-        return removals + planned
+        return removals + [action for action in planned if not self._needs_cluster(action)]
+
+    def _needs_cluster(self, action: Action) -> bool:
+        """Return whether the action would delete data of a task that this node's last log entries may have given to it: a
+        crash can take back their commit, until a leader repeats it."""
+        replica = self._replica
+        return isinstance(action, DeleteStaging) and replica.standalone and not replica.decides_alone(action.task_id)
 
     def _filter_faulty(self, action: Action) -> Action | None:
         """Drop or replace an action while this node has a fault: the fault must not fail tasks or start transfers."""

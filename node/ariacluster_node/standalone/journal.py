@@ -1,0 +1,61 @@
+"""Store the changes that a node has made without a leader, in an SQLite file beside its log."""
+
+import sqlite3
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import msgspec
+
+from ariacluster.domain.errors import StartFailed, Unavailable
+from ariacluster_node.standalone.local_changes import LocalChange
+
+_SETUP = """
+PRAGMA synchronous = EXTRA;
+CREATE TABLE IF NOT EXISTS changes (task TEXT PRIMARY KEY, change BLOB NOT NULL);
+"""
+
+_PUT = "INSERT INTO changes VALUES (?, ?) ON CONFLICT (task) DO UPDATE SET change = excluded.change"
+"""An update keeps the row's number, and with it the order in which the tasks were added."""
+
+
+class Journal:
+    """The last change of each task. `folder` is that of the cluster's log, and is deleted with it. All methods block."""
+
+    def __init__(self, folder: Path) -> None:
+        self.path = folder / "local-changes.sqlite"
+
+    def load(self) -> dict[str, LocalChange]:
+        """Return the changes by task id, the oldest task first. Raises `StartFailed` if the file can't be read."""
+        try:
+            if not self.path.exists():
+                return {}
+            with self._transaction() as database:
+                rows = database.execute("SELECT task, change FROM changes ORDER BY rowid")
+                return {task_id: msgspec.msgpack.decode(change, type=LocalChange) for task_id, change in rows}
+        except (OSError, sqlite3.Error, ValueError) as error:
+            raise StartFailed(
+                f"{self.path} cannot be read: {error}. It holds the downloads that this node has accepted without a "
+                "leader. Restore it from a backup, or delete it to go on without them."
+            ) from error
+
+    def save(self, changes: Mapping[str, LocalChange | None]) -> None:
+        """Store the changes durably, all or none; None deletes one. Raises `Unavailable` with the reason."""
+        try:
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not self.path.exists():
+                self.path.touch(mode=0o600)
+            with self._transaction() as database:
+                for task_id, change in changes.items():
+                    if change is None:
+                        database.execute("DELETE FROM changes WHERE task = ?", (task_id,))
+                    else:
+                        database.execute(_PUT, (task_id, msgspec.msgpack.encode(change)))
+        except (OSError, sqlite3.Error) as error:
+            raise Unavailable("standalone.not_saved", path=str(self.path), error=str(error)) from error
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        with closing(sqlite3.connect(self.path)) as database, database:
+            database.executescript(_SETUP)
+            yield database

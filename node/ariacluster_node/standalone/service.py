@@ -1,0 +1,222 @@
+"""Switch a node to its own copy of the state while it has no leader, and back once the cluster has its changes."""
+
+import asyncio
+from contextlib import suppress
+from itertools import islice
+
+import msgspec
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, NoQuorum, Unavailable, UnknownOutcome
+from ariacluster.domain.task import Task
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.standalone.journal import Journal
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, unlisted_manifests
+from ariacluster_node.state import log_codec, merge_rules, snapshot
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
+from ariacluster_node.state.queue import PendingQueue
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.state.state_machine import apply
+from ariacluster_node.storage.stored_files import StoredFiles
+from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
+
+log = structlog.get_logger()
+
+STANDALONE_AFTER_S = 3.0
+"""Seconds without a leader until a node works alone: several elections."""
+
+RETURN_S = 5.0
+"""Seconds that a node waits until the leader has noticed that it is back. Before that, the leader would take its running
+downloads away at once."""
+
+POLL_INTERVAL_S = 0.1
+"""Seconds between checks while a switch is due."""
+
+IDLE_INTERVAL_S = 3600.0
+
+TASKS_PER_STEP = 200
+"""Tasks that are handed over together."""
+
+MAX_ROW_BYTES = 30 * 1024
+"""A larger task is handed over without its history, because it must fit into one log entry."""
+
+
+class Standalone:
+    """The `Fallback` of a replica."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        local_node: LocalNode,
+        data_folder: DataFolder,
+        files: StoredFiles,
+    ) -> None:
+        self._replica = replica
+        self._local_node = local_node
+        self._data_folder = data_folder
+        self._files = files
+        self.changes: dict[str, LocalChange] = {}
+        self.is_loaded = False
+        self._journal: Journal | None = None
+        self._table: LocalTable | None = None
+        self._unsaved: dict[str, None] = {}
+        self._lock = asyncio.Lock()
+        """Held while the changes are made, saved, copied or handed over."""
+        self._wake = WakeEvent()
+
+    @property
+    def queue(self) -> PendingQueue:
+        assert self._table is not None
+        return self._table.queue
+
+    def is_own(self, task: Task) -> bool:
+        return self._table is not None and self._table.is_own(task)
+
+    def follow(self) -> None:
+        if self._table is not None:
+            self._table.follow(self._replica.committed, self._local_node.member)
+
+    async def run(self) -> None:
+        """Run until cancelled. Start it before the other services: until then, the replica doesn't know that it has to wait
+        for the saved changes."""
+        replica, now = self._replica, asyncio.get_running_loop().time
+        replica.fallback = self
+        replica.consensus.on_change(self._wake)
+        async with self._lock:
+            await self._load()
+        had_leader, since = replica.has_leader, now()
+        while True:
+            if replica.has_leader != had_leader:
+                had_leader, since = replica.has_leader, now()
+            try:
+                if had_leader and not replica.is_synced and self._may_hand_over(now() - since):
+                    await self._hand_over()
+                elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
+                    await self._begin()
+            except AriaClusterError as error:
+                log.info("hand-over delayed", reason=error.detail)
+                await asyncio.sleep(POLL_INTERVAL_S)
+            await self._wake.wait(POLL_INTERVAL_S if replica.is_switching else IDLE_INTERVAL_S)
+
+    async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
+        async with self._lock:
+            replica = self._replica
+            # Without a consensus, the node is moving to another cluster, and may have packed its changes already.
+            if self._table is None or not replica.standalone or replica.status is None:
+                return None
+            applied = self._table.apply(proposal, Refusal(NoQuorum.code, replica.needs_cluster()))
+            self._unsaved |= {task.id: None for change in applied.changes if (task := change.after or change.before)}
+            replica.notify_local(applied)
+            try:
+                await self._save()
+            except Unavailable as error:
+                raise UnknownOutcome(error.message) from error
+            return applied.outcomes
+
+    async def export(self) -> ClusterState:
+        """Return a copy of everything that this node knows, for the next cluster. The consensus must be stopped."""
+        async with self._lock:
+            await self._load()
+            return (await self._build_table()).state
+
+    # -- without a leader -----------------------------------------------------------------------------------------
+
+    async def _begin(self) -> None:
+        async with self._lock:
+            before = self._replica.status
+            if before is None or not before.replayed:
+                return  # with a part of its log, the node would repeat downloads that it has finished
+            table = await self._build_table()
+            status = self._replica.status
+            if status is not None and status.leader is None and status.applied == before.applied:
+                self._table = table
+                self.follow()
+                self._replica.use_local(table.state)
+                log.info("working without a leader", unsynced_tasks=len(self.changes))
+
+    async def _build_table(self) -> LocalTable:
+        """Copy the state, with the tasks of a merge that is not finished and with the local changes."""
+        assert self._local_node.membership is not None
+        taken = snapshot.take(self._replica.committed)
+        pending = await self._data_folder.pending_import(self._local_node.membership.cluster_id)
+
+        def build() -> LocalTable:
+            state = snapshot.restore(snapshot.parts(taken))
+            if pending is not None or self.changes:
+                # After a merge, one member imports the state for all. This one has more than the others.
+                state.successor = None
+            if pending is not None:
+                older = merge_rules.export_commands(log_codec.decode_snapshot(pending.chunks), pending.source)
+                apply(state, Proposal(id="import", at=0, node="", commands=tuple(older)))
+                del state.recent_proposals["import"]
+            return LocalTable(state, self._local_node.member, self.changes)
+
+        return await finish_in_thread(build, in_slot=False)
+
+    # -- with a leader --------------------------------------------------------------------------------------------
+
+    def _may_hand_over(self, led_for: float) -> bool:
+        replica = self._replica
+        if not (replica.status and replica.status.ready and replica.import_done and replica.knows_time.is_set()):
+            return False
+        me = replica.committed.members.get(replica.node_id)
+        return not self.changes or (me is not None and not me.lost_since) or led_for > RETURN_S
+
+    async def _hand_over(self) -> None:
+        async with self._lock:
+            count = len(self.changes)
+            await self._replica.catch_up()
+            while batch := dict(islice(self.changes.items(), TASKS_PER_STEP)):
+                await self._hand_over_batch(batch)
+            await self._save()
+            self._table = None
+            self._replica.use_committed()
+            log.info("back in the cluster", handed_over=count)
+
+    async def _hand_over_batch(self, batch: dict[str, LocalChange]) -> None:
+        replica = self._replica
+        commands = [
+            _fitting(command)
+            for task_id, change in batch.items()
+            for command in hand_over_commands(task_id, change, replica.committed, replica.node_id)
+        ]
+        outcomes = await replica.propose_to_cluster(commands) if commands else []
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if outcome is not None and outcome.code == "moved":
+                raise Unavailable(outcome.detail)  # the merge takes the changes along
+            if outcome is not None and outcome.code == "conflict" and isinstance(command, ImportTask):
+                del batch[command.imported.id]
+        if unlisted := unlisted_manifests(batch, replica.committed):
+            # The user was told where these files are, so they must not be deleted as duplicates.
+            with suppress(AriaClusterError):
+                await self._files.from_manifests(lambda manifests: manifests.forget(unlisted))
+        for task_id in batch:
+            del self.changes[task_id]
+        self._unsaved |= dict.fromkeys(batch)
+        await self._save()
+
+    # -- disk -----------------------------------------------------------------------------------------------------
+
+    async def _load(self) -> None:
+        assert self._local_node.membership is not None
+        journal = Journal(self._data_folder.log_folder(self._local_node.membership.cluster_id))
+        if self._journal is None or self._journal.path != journal.path:
+            self.is_loaded, self._table, self._unsaved = False, None, {}
+            self.changes = await asyncio.to_thread(journal.load)
+            self.is_loaded, self._journal = True, journal
+
+    async def _save(self) -> None:
+        """Write the changes that are not on disk yet. After an error, the next call tries them again."""
+        assert self._journal is not None
+        if self._unsaved:
+            unsaved = {task_id: self.changes.get(task_id) for task_id in self._unsaved}
+            await finish_in_thread(self._journal.save, unsaved, in_slot=False)
+            self._unsaved.clear()
+
+
+def _fitting(command: Command) -> Command:
+    if isinstance(command, ImportTask) and log_codec.encoded_size(command) > MAX_ROW_BYTES:
+        return msgspec.structs.replace(command, imported=merge_rules.without_history(command.imported))
+    return command
