@@ -23,6 +23,7 @@ from ariacluster.cli.tables_and_bars import (
 )
 from ariacluster.domain.member import host_port
 from ariacluster.domain.task import TaskState
+from ariacluster.messages import to_text
 from ariacluster.protocol.resources import ClusterResource, NodeResource, StatusResource
 
 _OVERVIEW_COLUMNS = [
@@ -67,8 +68,8 @@ def status_document(status: StatusResource, nodes: Sequence[NodeResource]) -> St
 
 def overview(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
     """Return the cluster, its nodes and the number of tasks."""
-    lines = [*header_lines(status, width), *mode_lines(status, width), Text()]
-    rows = [[_leader_mark(n), Cell(n.name, "bold"), node_state(n.status), _slots(n), *_load(n)] for n in nodes]
+    lines = [*header_lines(status, nodes, width), *mode_lines(status, width), Text()]
+    rows = [[_leader_mark(n), Cell(n.name, "bold"), node_state(n.shown_status), _slots(n), *_load(n)] for n in nodes]
     lines.extend(table(_OVERVIEW_COLUMNS, rows, width))
     lines.extend(drain_lines(nodes, width))
     lines.extend(cluster_problem_lines(status, nodes, width))
@@ -82,7 +83,7 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
         [
             _leader_mark(node),
             Cell(node.name if names.count(node.name) == 1 else f"{node.name} {node.id}", "bold"),
-            node_state(node.status),
+            node_state(node.shown_status),
             Cell(node.role),
             _slots(node),
             Cell(_limits(node), "dim"),
@@ -101,11 +102,12 @@ def node_table(nodes: Sequence[NodeResource], width: int, now: datetime) -> list
 
 def node_details(node: NodeResource, width: int, now: datetime) -> list[Text]:
     """Return all details of a node."""
-    state = node_state(node.status)
+    state = node_state(node.shown_status)
     facts = [
         ("id", Text(plain(node.id))),
         ("state", Text.assemble((state.text, state.style), ("  accepts tasks" if _accepts_tasks(node) else "", "dim"))),
         ("draining", Text(plain(drain_sentence(node)), style="yellow")),
+        *(("", Text(plain(warning), style="yellow")) for warning in drain_warnings(node)),
         ("problem", Text(plain(node.problem), style="red")),
         ("role", Text((f"{LEADER} leader" if node.role == "leader" else plain(node.role)) + _witness(node))),
         ("address", Text(plain(host_port(node.address, node.port)))),
@@ -144,8 +146,8 @@ def cluster_details(cluster: ClusterResource, width: int) -> list[Text]:
         ("voters", Text(str(cluster.voters))),
         ("leader", Text(f"{LEADER} {plain(cluster.leader.name)}" if cluster.leader else "none right now")),
         ("term", Text(str(cluster.term))),
-        ("quorum", Text("yes", style="green") if cluster.has_quorum else Text("lost", style="bold red")),
-        ("missing", Text(missing, style="red")),
+        ("quorum", Text("yes", style="green") if cluster.has_quorum else Text("lost")),
+        ("missing", Text(missing)),
         *(("also found", Text(other, style="yellow")) for other in others),
     ]
     lines = [Text(plain(cluster.name), style="bold")]
@@ -159,13 +161,14 @@ def cluster_problem_lines(status: StatusResource, nodes: Sequence[NodeResource],
     """Return the problems of the cluster, and those of nodes that they don't mention yet."""
     unmentioned = [node for node in nodes if not any(node.problem in problem for problem in status.problems)]
     lines = node_problem_lines(unmentioned, width)
-    for problem in status.problems:
-        lines.extend(indent_wrapped(Text("! ", style="bold yellow"), Text(plain(problem), style="yellow"), width))
+    for position, problem in enumerate(status.problems):
+        mark, style = ("· ", "") if position == 0 and status.cluster.works_alone else ("! ", "yellow")
+        lines.extend(indent_wrapped(Text(mark, style=f"bold {style}"), Text(plain(problem), style=style), width))
     return lines
 
 
-def header_lines(status: StatusResource, width: int) -> list[Text]:
-    """Return name, size, speed and leader of the cluster."""
+def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: int) -> list[Text]:
+    """Return name, size, speed and leader of the cluster, and the nodes that are missing."""
     cluster = status.cluster
     name = Text.assemble((plain(cluster.name), "bold"), "  ", units.plural(cluster.members, "node"))
     down = Text(f"↓ {units.format_size(status.download_speed)}/s", style="cyan")
@@ -173,15 +176,21 @@ def header_lines(status: StatusResource, width: int) -> list[Text]:
     slots_used = Text(f"{units.format_percent(status.system_load)} of slots in use")
     if cluster.leader:
         leader = Text.assemble((f"{LEADER} ", "yellow"), plain(cluster.leader.name), " (leader)")
+    elif cluster.works_alone:
+        leader = Text(f"{plain(status.node.name)} works on its own")
     else:
-        leader = Text("no leader right now", style="red")
-    term = Text(f"term {cluster.term}, {units.plural(cluster.voters, 'voter')},", style="dim")
-    if cluster.has_quorum:
-        quorum = Text("quorum ✓", style="green")
-    else:
-        quorum = Text("no quorum: running downloads continue, changes are not possible", style="bold red")
-    leadership = flow([leader, term.append(" ").append_text(quorum)], width, indent=2, gap="  ")
+        leader = Text("electing a leader", style="yellow")
+    leadership = flow([leader, *(Text(one, style="dim") for one in _absences(nodes))], width, indent=2)
     return [*flow([name, down, up, slots_used], width, indent=2), *leadership]
+
+
+def _absences(nodes: Sequence[NodeResource]) -> list[str]:
+    """Return phrases such as `laptop is asleep`."""
+    phrases = []
+    for state in ("offline", "asleep", "stopped"):
+        if names := [plain(node.name) for node in nodes if node.shown_status == state]:
+            phrases.append(f"{names[0]} is {state}" if len(names) == 1 else f"{len(names)} nodes are {state}")
+    return phrases
 
 
 def mode_lines(status: StatusResource, width: int) -> list[Text]:
@@ -195,7 +204,10 @@ def status_line(status: StatusResource) -> Text:
     """Return the status on one line, for logs."""
     cluster = status.cluster
     line = Text.assemble((plain(cluster.name), "bold"), "  ", units.plural(cluster.members, "node"))
-    line.append(f"  {LEADER} {plain(cluster.leader.name)}" if cluster.leader else "  no leader", style="yellow")
+    if cluster.leader:
+        line.append(f"  {LEADER} {plain(cluster.leader.name)}", style="yellow")
+    else:
+        line.append("  on its own" if cluster.works_alone else "  no leader")
     line.append(f"  ↓ {units.format_size(status.download_speed)}/s", style="cyan")
     for state, number in status.tasks_by_status.items():
         if number:
@@ -235,13 +247,32 @@ def drain_sentence(node: NodeResource) -> str:
         return ""
     offline = node.status == "offline"
     if not node.tasks_left:
-        return "empty, and offline" if offline else "empty: you can switch it off now"
+        if offline:
+            return f"empty, and {node.shown_status}"
+        return (
+            "empty, but read this before you switch it off:"
+            if node.stop_warnings
+            else "empty: you can switch it off now"
+        )
     left = f"{units.plural(node.tasks_left, 'task')} left"
     if offline:
-        return f"{left}; it is offline, so they restart on other nodes unless it comes back soon"
+        return f"{left}; it is {node.shown_status}, so they restart on other nodes unless it comes back soon"
     if node.drain_until > datetime.now(UTC):
         return f"{left}; running downloads may finish until {node.drain_until.astimezone():%H:%M:%S}"
     return f"{left}; each continues here until another node has a free slot"
+
+
+def drain_warnings(node: NodeResource) -> list[str]:
+    """Return what speaks against switching off a node that is draining, and what to do about it."""
+    if node.drain_until is None or node.status == "offline":
+        return []
+    advice = ["To keep a download within reach: ariacluster task move ID --to NODE"] if node.only_copies else []
+    return [*map(to_text, node.stop_warnings), *advice]
+
+
+def drain_warning_lines(node: NodeResource, width: int) -> list[Text]:
+    texts = (Text(plain(warning), style="yellow") for warning in drain_warnings(node))
+    return [line for text in texts for line in indent_wrapped(Text("  "), text, width)]
 
 
 def drain_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
@@ -250,7 +281,7 @@ def drain_lines(nodes: Sequence[NodeResource], width: int) -> list[Text]:
     for node in nodes:
         if sentence := drain_sentence(node):
             head = Text.assemble(("◐ ", "yellow"), (f"{plain(node.name)}  ", "bold"))
-            lines.extend(indent_wrapped(head, Text(plain(sentence)), width))
+            lines.extend([*indent_wrapped(head, Text(plain(sentence)), width), *drain_warning_lines(node, width)])
     return lines
 
 

@@ -15,7 +15,7 @@ EVENT_ICONS = {
     "task_error": ("!", "red"),
     "files_kept": ("!", "yellow"),
     "task_copied": ("→", "cyan"),
-    "task_lost": ("↻", "yellow"),
+    "task_lost": ("↻", "bright_black"),
     "task_canceled": ("⊘", "bright_black"),
     "task_started": ("↓", "bold blue"),
     "task_moved": ("→", "cyan"),
@@ -23,7 +23,7 @@ EVENT_ICONS = {
     "node_left": ("○", "red"),
     "node_joined": ("●", "green"),
     "node_back": ("●", "green"),
-    **dict.fromkeys(("node_problem", "node_aria2_crashed", "node_clock_wrong", "majority_lost"), ("!", "red")),
+    **dict.fromkeys(("node_problem", "node_aria2_crashed", "node_clock_wrong"), ("!", "red")),
     **dict.fromkeys(("node_healthy", "node_clock_right", "majority_restored", "cluster_recovered"), ("●", "green")),
     "leader_elected": ("★", "yellow"),
 }

@@ -128,7 +128,7 @@ MIN_EVENTS = 3
 
 def draw(state: DashboardState, width: int, height: int) -> list[Text]:
     """Return at most `height` lines of at most `width` cells. Events shrink first, then downloads, then nodes."""
-    top = [*header_lines(state.status, width), _speeds(state, width)]
+    top = [*header_lines(state.status, list(state.nodes.values()), width), _speeds(state, width)]
     tasks = [*task_count_lines(state.status, width), *_problems(state, width)]
     foot = [_footer(state, width)]
     free = height - len(top) - len(tasks) - len(foot) - 3  # an empty line between the parts
@@ -177,7 +177,7 @@ def _speeds(state: DashboardState, width: int) -> Text:
 def _nodes(state: DashboardState, width: int) -> list[Text]:
     lines: list[list[Cell | Text]] = []
     for branch, node in tree(list(state.nodes.values())):
-        icon = NODE_ICONS.get(node.status, UNKNOWN_ICON)
+        icon = NODE_ICONS.get(node.shown_status, UNKNOWN_ICON)
         online = node.status != "offline"
         name = Text.assemble(
             (branch, "yellow" if branch.startswith(LEADER) else "bright_black"), (icon.symbol, icon.style), " "
@@ -187,7 +187,9 @@ def _nodes(state: DashboardState, width: int) -> list[Text]:
         lines.append(
             [
                 name,
-                slots(node.used_slots, node.total_slots) if online else Text(plain(node.status), style=icon.style),
+                slots(node.used_slots, node.total_slots)
+                if online
+                else Text(plain(node.shown_status), style=icon.style),
                 Cell(units.format_speed(node.download_speed), "cyan"),
                 sparkline(speeds, NODE_SPARKLINE_WIDTH) if online else Text(" " * NODE_SPARKLINE_WIDTH),
                 Cell(units.format_speed(node.upload_speed), "cyan"),
@@ -223,7 +225,7 @@ def _footer(state: DashboardState, width: int) -> Text:
     if state.problem:
         waiting = f"↻ reconnecting{'.' * (state.redraws % 4):<3}  "
         return Text(waiting, style="bold yellow").append(elide(state.problem, width - len(waiting)), style="yellow")
-    if state.stale:
+    if state.stale and not state.status.cluster.works_alone:
         sentence = f"{plain(state.status.node.name)} is out of contact with the leader. Data may be outdated."
         return Text(elide(sentence, width), style="yellow")
     return Text(elide(f"connected to {state.status.node.name}   {QUIT_HINT}", width), style="dim")

@@ -148,6 +148,8 @@ NODE_ICONS = {
     "busy": Icon("●", "yellow"),
     "draining": Icon("◐", "yellow"),
     "offline": Icon("○", "red"),
+    "asleep": Icon("☾", "bright_black"),
+    "stopped": Icon("○", "bright_black"),
 }
 
 UNKNOWN_ICON = Icon("?", "magenta")

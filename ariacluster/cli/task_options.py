@@ -1,10 +1,11 @@
 """Options that several commands share: those that select tasks, and those that set their fields."""
 
 import re
+import socket
 import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -12,6 +13,9 @@ from ariacluster import units
 from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.domain.task import UNFINISHED_STATES, Copies, TaskState
 from ariacluster.protocol.requests import TaskFilter, TaskPatch
+
+if TYPE_CHECKING:
+    from ariacluster.client.client import NodeClient
 
 STATES = tuple(state.value for state in TaskState)
 UNFINISHED = "unfinished"
@@ -27,6 +31,31 @@ ARGUMENTS = {name: f"--{name.replace('_', '-')}" for name in TaskPatch.__struct_
     "prefer_tags": "--prefer-tag",
 }
 """Fields of a task in the API, and their command line options."""
+
+
+async def node_on_this_machine(client: "NodeClient") -> str:
+    """Return the id of the node that `--deliver-to here` means. It may not be the one that the client talks to."""
+    from ariacluster.protocol.allowed_networks import is_this_machine
+
+    # Another machine may have got the address of an offline node since.
+    own = [
+        node
+        for node in await client.nodes()
+        if not node.witness and is_this_machine(node.address)
+        if node.status != "offline" or node.name == socket.gethostname()
+    ]
+    if len(own) > 1:
+        asked = (await client.status()).node.id
+        own = [node for node in own if node.id == asked] or own
+    if len(own) == 1:
+        return own[0].id
+    if own:
+        raise typer.BadParameter("Several nodes run on this machine. Name one of them.", param_hint="--deliver-to")
+    raise typer.BadParameter(
+        "No node of the cluster stores files on this machine. Start one with `ariacluster up`, or fetch the files "
+        "later with `ariacluster task get`.",
+        param_hint="--deliver-to",
+    )
 
 
 def _complete_states(incomplete: str) -> list[str]:

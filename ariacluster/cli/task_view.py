@@ -117,6 +117,8 @@ SHORT_ID = 8
 
 BAR_WIDTH = 10
 
+UNSYNCED = "only on this node so far; the cluster takes it over later"
+
 _COLUMNS = [
     Column("ID"),
     Column("STATE"),
@@ -146,7 +148,10 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
     has_reasons = any(task.status in ("failed", "pending") or task.transfers for task in tasks)
-    return table(_REASON_COLUMNS if has_reasons else _COLUMNS, [_row(task, ids[task.id], now) for task in tasks], width)
+    lines = table(
+        _REASON_COLUMNS if has_reasons else _COLUMNS, [_row(task, ids[task.id], now) for task in tasks], width
+    )
+    return [*lines, Text(f"* {UNSYNCED}", style="dim")] if any(task.unsynced for task in tasks) else lines
 
 
 def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
@@ -155,10 +160,10 @@ def _row(task: TaskResource, shown_id: str, now: datetime) -> list[Cell | Text]:
         total = sum(one.total_bytes for one in task.transfers)
         progress = 100 * sum(one.completed_bytes for one in task.transfers) / max(1, total)
         is_running, speed = progress > 0, sum(one.speed for one in task.transfers)
-    has_started = is_running or task.completed_bytes > 0
+    has_started, state = is_running or task.completed_bytes > 0, task_state(task.status)
     return [
         Cell(shown_id, "dim"),
-        task_state(task.status),
+        Cell(f"{state.text}*", state.style) if task.unsynced else state,
         Cell(task.name),
         bar(progress / 100, BAR_WIDTH) if is_running else Cell(""),
         Cell(units.format_percent(progress) if has_started and (task.total_bytes or progress) else ""),
@@ -202,7 +207,9 @@ def locations(task: TaskResource) -> list[str]:
     # Surplus copies come last, and stay only as far as `copies` needs them.
     needed = len(task.locations) if task.copies == "all" else int(task.copies or 1)
     kept = (one for place, one in enumerate(task.locations) if not one.surplus or place < needed)
-    return [f"{one.node.name}:{one.path}" + ("" if one.online else " (offline)") for one in kept]
+    return [
+        f"{one.node.name}:{one.path}" + ("" if one.online else f" ({one.offline_reason or 'offline'})") for one in kept
+    ]
 
 
 def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveResource | None = None) -> list[Text]:
@@ -236,7 +243,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("checksum", task.checksum),
         ("priority", task.priority if task.priority != DEFAULT_PRIORITY else None),
         ("only on", task.node),
-        ("deliver to", task.deliver_to),
+        ("deliver to", task.deliver_to_name or task.deliver_to),
         ("copies", str(task.copies or "")),
         ("reuses", task.source),
         ("needs tags", format_pairs(task.tags)),
@@ -249,6 +256,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         ("attempt", f"{task.attempt} of at most {task.max_attempts}" if task.attempt else None),
         ("added", _format_time(task.created_at, now)),
         ("changed", _format_time(task.updated_at, now)),
+        ("cluster", UNSYNCED if task.unsynced else None),
     ]
     facts.extend((label, Text(plain(value))) for label, value in options if value)
     lines = [Text(plain(task.name), style="bold")]
@@ -271,7 +279,7 @@ def _copy_line(task: TaskResource, copy: LocationResource) -> Text:
     line = Text(plain(f"{copy.node.name}:{copy.path}"), style="bold")
     checked = units.format_percent(100 * copy.verified_bytes / max(1, task.total_bytes))
     notes = {
-        "offline": not copy.online and copy.state != CopyState.AWAY,
+        copy.offline_reason or "offline": not copy.online and copy.state != CopyState.AWAY,
         "disk away": copy.state == CopyState.AWAY,
         "being deleted": copy.state == CopyState.DROPPING,
         "deleted once enough other copies are confirmed": copy.surplus and copy.state == CopyState.STORED,

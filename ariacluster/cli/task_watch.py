@@ -110,7 +110,7 @@ class Watch:
             wanted -= {task.id for task in seen}
         found = await self._client.tasks_by_id(wanted) if wanted else {}
         seen.extend(found.values())
-        if self._client.is_stale:
+        if self._client.is_stale and not await self._runs_alone([*seen, *self.unfinished]):
             wanted.clear()  # tasks that this node doesn't know may still exist
             self.use_next_node()
         removed = []
@@ -124,6 +124,11 @@ class Watch:
             self._misses.pop(task.id, None)
             self.gone.discard(task.id)
         return self.changes(seen), removed
+
+    async def _runs_alone(self, tasks: list[TaskResource]) -> bool:
+        """Return whether the node works on one of the tasks without a leader. No other node knows more about it then."""
+        status = await self._client.status()
+        return status.cluster.standalone and any(task.unsynced or task.worker_id == status.node.id for task in tasks)
 
     def use_next_node(self) -> None:
         if self._urls:

@@ -100,6 +100,14 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         """The id of its download folder, the same for all nodes that share it."""
         return self.folder_marker or self.id
 
+    @property
+    def absence(self) -> str:
+        """What it means if the node is offline: `asleep` and `stopped` are normal, `offline` is not. Most machines that
+        sleep can't announce it, so their silence counts as sleep."""
+        if self.vote_released:
+            return "asleep" if self.suspended else "stopped"
+        return "offline" if self.machine == "server" else "asleep"
+
     def may_run(self, node: str | None, tags: Iterable[tuple[str, str]]) -> bool:
         """Return whether the node has all these tags and is `node` (id or name; None: any node)."""
         return node in (None, self.id, self.name) and all(self.tags.get(key) == value for key, value in tags)

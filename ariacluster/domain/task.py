@@ -143,6 +143,10 @@ Copies = int | Literal["all"]
 """Number of nodes that keep the files of a task."""
 
 
+HERE = "here"
+"""In requests, `deliver_to` may be this word. Tasks store the id of the node instead."""
+
+
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The user's request, validated by `task_validation`.
 

@@ -26,6 +26,7 @@ class TaskCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     `dir` is relative to the download folder. `not_before`: earliest start. `paused`: wait until the task is resumed.
     `force`: add it even if another task downloads the same file. `deliver_to`: where the finished files should end up: a node,
+    `here` for the node that gets the request,
     `KEY=VALUE` for all nodes with this tag, or `all`; by default on the node that downloads them. `copies`: how many
     nodes keep them, or `all`.
     """

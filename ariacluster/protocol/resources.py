@@ -12,7 +12,9 @@ import msgspec
 
 from ariacluster.domain.aria2_options import LAST_ERROR_CODE, TRUSTED_HOSTS
 from ariacluster.domain.task import Copies
+from ariacluster.messages import message
 from ariacluster.protocol.problems import Problem
+from ariacluster.units import format_size
 
 
 class NamedId(msgspec.Struct, frozen=True):
@@ -85,10 +87,10 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     """A copy of a task's files: a node that has it, and the absolute `path` of the file or their folder there.
 
     `state`: `stored`; `dropping` while it is deleted; `damaged` if files are missing or changed; `away` if their disk is not
-    mounted. `reason` explains the last two, and a deletion that fails. `online`: the files can be read now. `last_seen`: only
-    while the node is offline. `surplus`: the files leave this node once it has proof of another copy. `verifying`: all its
-    bytes are to be checked; `verified_bytes` are done. `lost_files`: the numbers of the latest files that were
-    missing or changed here, even if they are repaired now.
+    mounted. `reason` explains the last two, and a deletion that fails. `online`: the files can be read now. `last_seen` and
+    `offline_reason`: only while the node is offline, as for a node. `surplus`: the files leave this node once it has proof of
+    another copy. `verifying`: all its bytes are to be checked; `verified_bytes` are done. `lost_files`: the numbers of the
+    latest files that were missing or changed here, even if they are repaired now.
     """
 
     node: NamedId
@@ -104,6 +106,7 @@ class LocationResource(msgspec.Struct, frozen=True, kw_only=True):
     verifying: bool = False
     verified_bytes: int = 0
     lost_files: list[int] = []
+    offline_reason: str = ""
 
 
 class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,6 +143,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     whose file this one copies over the LAN, if the server confirms that it is up to date. `can_retry_copies`: the files are
     gone, or a copy has failed or is left out, so `retry` helps. `can_cancel_copies`: a delivery, copy or move is pending.
 
+    `deliver_to_name`: `deliver_to` for people, with the name of a node instead of its id.
     `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
     """
 
@@ -176,6 +180,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     not_before: datetime | None = None
     data_node: str | None = None
     deliver_to: str | None = None
+    deliver_to_name: str | None = None
     copies: Copies | None = None
     locations: list[LocationResource] = []
     damaged: list[LocationResource] = []
@@ -283,6 +288,7 @@ class TaskFilesResource(msgspec.Struct, frozen=True, kw_only=True):
     complete: bool = False
     online: bool = True
     last_seen: datetime | None = None
+    offline_reason: str = ""
     file_count: int = 0
     total_bytes: int = 0
     files: list[TaskFileResource] = []
@@ -316,6 +322,14 @@ class HistoryEntry(msgspec.Struct, frozen=True, kw_only=True):
     text_code: str = ""
 
 
+class OnlyCopiesResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The downloads whose files no other node has: their number, their size in bytes, and the names of the first few."""
+
+    count: int
+    total_bytes: int
+    names: list[str]
+
+
 class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     """A cluster member with its latest status.
 
@@ -326,6 +340,9 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
 
     `machine`: `server` if it is always on, else `desktop` or `laptop`. `offline_reason`: `asleep` or `stopped` if it is
     offline and that is normal, else empty.
+
+    Before you switch it off: `needed_for_majority` means that the others would have no leader even after a normal stop.
+    `only_copies` is null if there are none. Lists of nodes have these two only for nodes that are draining.
     """
 
     id: str
@@ -360,6 +377,22 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     problem_code: str = ""
     machine: str = "server"
     offline_reason: str = ""
+    needed_for_majority: bool = False
+    only_copies: OnlyCopiesResource | None = None
+
+    @property
+    def shown_status(self) -> str:
+        """`status` for people, who read `asleep` or `stopped` instead of `offline` if that is the reason."""
+        return self.offline_reason or self.status
+
+    @property
+    def stop_warnings(self) -> list[str]:
+        """Messages about what the others would miss if it were switched off now."""
+        warnings = [message("drain.majority", node=self.name)] if self.needed_for_majority else []
+        if only := self.only_copies:
+            size = format_size(only.total_bytes)
+            warnings.append(message("drain.only_copies", node=self.name, n=only.count, size=size, names=only.names))
+        return warnings
 
 
 # The nodes also store this in the log and in snapshots.
@@ -425,6 +458,11 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     others: list[OtherClusterResource] = []
     standalone: bool = False
     unsynced_tasks: int = 0
+
+    @property
+    def works_alone(self) -> bool:
+        """Whether the node is standalone, or will be in a moment. The first problem of its status then says so."""
+        return self.standalone or (self.voters > 0 and not self.has_quorum)
 
 
 class StatusResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -32,8 +32,8 @@ Options:
   Those of `.venv/bin/ariacluster add --help` go to the downloads, such as --out NAME. So does everything after `--`.
 """
 
-LEADER_TIMEOUT_S = 30.0
-"""Finding the cluster and electing a leader take a few seconds, unless most of its nodes are off."""
+READY_TIMEOUT_S = 30.0
+"""Finding the cluster and electing a leader take a few seconds. So does giving up on a leader and working alone."""
 
 POLL_INTERVAL_S = 0.05
 
@@ -95,7 +95,7 @@ async def download_once(for_node: Sequence[str], for_add: Sequence[str], output:
 async def _download_with_new_node(pid: int, for_add: Sequence[str]) -> int:
     while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
         await asyncio.sleep(POLL_INTERVAL_S)
-    await wait_for_leader(found[0])
+    await wait_until_ready(found[0])
     add = await asyncio.create_subprocess_exec(*_add(found[0], for_add), env=os.environ | {TEMPORARY_NODE: "1"})
     async with _stopped_afterwards(add):
         return await add.wait()
@@ -111,17 +111,19 @@ async def _stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncItera
         await process.wait()
 
 
-async def wait_for_leader(node: RunningNode) -> None:
-    """Wait until the node is a member of a cluster that has a leader. Raise `Failed` after `LEADER_TIMEOUT_S`."""
+async def wait_until_ready(node: RunningNode) -> None:
+    """Wait until the node takes downloads: it has a leader, or works on its own. Raise `Failed` after `READY_TIMEOUT_S`."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(LEADER_TIMEOUT_S), NodeClient(node.url) as client:
+        async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url) as client:
             while True:
                 with contextlib.suppress(AriaClusterError):
-                    if (await client.status()).cluster.leader:
+                    cluster = (await client.status()).cluster
+                    if cluster.leader or cluster.standalone:
                         return
                 await asyncio.sleep(POLL_INTERVAL_S)
     raise Failed(
-        "Nothing was downloaded: the cluster has no leader. Start its other nodes and try again.", ExitCode.NO_LEADER
+        "Nothing was downloaded: the node has not joined a cluster. `ariacluster doctor` looks for the cause.",
+        ExitCode.NO_LEADER,
     )
 
 
@@ -164,7 +166,7 @@ def main(arguments: Sequence[str]) -> int:
         _replace_process(_command("up", *for_node))
     try:
         if not for_node and (running := local_nodes.running()):
-            asyncio.run(wait_for_leader(running[0]))
+            asyncio.run(wait_until_ready(running[0]))
             _replace_process(_add(running[0], for_add))
         return asyncio.run(_until_signal(for_node, for_add, Output()))
     except Failed as error:

@@ -206,8 +206,9 @@ async def lose_majority(page: Page, node: Node, others: list[Node]) -> None:
     for other in others:
         await other.kill()
     problems = page.locator(".ac-problems")
-    await expect(problems).to_contain_text("Most voting nodes are offline")
-    await expect(page.locator(".ac-cluster-status")).to_contain_text("1 of 3 nodes online")
+    await expect(problems).to_contain_text(f"{node.name} works on its own")
+    await expect(page.locator(".ac-cluster-status")).to_contain_text("works on its own")
+    await expect(page.locator(".ac-problem")).to_have_count(1)
     await expect(problems).not_to_contain_text(re.compile("move to other nodes|`"))
     _, own = await node.get(f"/nodes/{node.name}")
     await expect(page.locator(".ac-kpi-number", has_text="slots")).to_have_text(f"{own['used_slots']}of 8 slots")

@@ -8,7 +8,7 @@ class AppFrame(VueComponent, script="layout/app_frame"):
 
 
 class PageHeader(VueComponent, script="layout/page_header"):
-    """Title, state of the cluster and, with `problems`, what is wrong. Emits `add`."""
+    """Title, state of the cluster and, if something needs the user, a banner. Emits `add`."""
 
 
 class EmptyState(VueComponent, script="controls/empty_state"):

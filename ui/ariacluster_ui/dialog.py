@@ -60,6 +60,7 @@ def open_dialog(
     fields: Iterable[Field] = (),
     cancel: str = "",
     danger: bool = False,
+    warnings: Iterable[str] = (),
 ) -> Dialog:
     """Open a dialog in the tab of the current client. `action` and `cancel`: labels of the buttons.
 
@@ -77,6 +78,7 @@ def open_dialog(
             action=action,
             cancelLabel=cancel,
             danger=danger,
+            warnings=list(warnings),
             error="",
             errorField=None,
         )

@@ -44,14 +44,14 @@ class Layout:
         self.client.on_delete(lambda: self.watch_tasks(()))
 
     def start_page(
-        self, title: str, *topics: str, problems: bool = False, back: str | None = None, back_text: str = ""
+        self, title: str, *topics: str, speed: bool = True, back: str | None = None, back_text: str = ""
     ) -> PageHeader:
-        """Show the header of a page and subscribe to its `topics` (see `push`). `problems`: list those of the cluster."""
+        """Show the header of a page and subscribe to its `topics` (see `push`). `speed`: show that of the cluster."""
         self.tab.topics = frozenset(topics)
         self.tab.page_message = None
         if self._watching:
             background_tasks.create(self.watch_tasks(()), name="stop watching")
-        header = PageHeader(title=title, topics=sorted(topics), problems=problems, back=back, backText=back_text)
+        header = PageHeader(title=title, topics=sorted(topics), showSpeed=speed, back=back, backText=back_text)
         header.on("add", lambda _: self.on_add())
         return header
 

@@ -21,12 +21,12 @@ from ariacluster.cli.commands.completion import complete_nodes, complete_tags
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import Output, exit_code
 from ariacluster.cli.progress_view import print_result, watch_tasks
-from ariacluster.cli.task_options import ARGUMENTS, parse_copies, parse_pairs, parse_start_time
+from ariacluster.cli.task_options import ARGUMENTS, node_on_this_machine, parse_copies, parse_pairs, parse_start_time
 from ariacluster.cli.task_view import locations
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
 from ariacluster.domain.pasted_links import find_links
-from ariacluster.domain.task import DEFAULT_PRIORITY, MAX_DOCUMENT, PRIORITIES
+from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
 from ariacluster.protocol.input_file import InputEntry, parse
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskCreate, TaskPatch
@@ -131,7 +131,8 @@ async def add(
         typer.Option(
             "--deliver-to",
             metavar="NODE",
-            help="Where the finished files should end up: a node, KEY=VALUE for all nodes with this tag, or 'all'.",
+            help="Where the finished files should end up: a node, 'here' for this machine, KEY=VALUE for all nodes "
+            "with this tag, or 'all'.",
             autocompletion=complete_nodes,
         ),
     ] = None,
@@ -197,6 +198,9 @@ async def add(
         invocation.output.note("The list is empty. Nothing was added.")
     output = invocation.output
     async with invocation.client() as client:
+        if deliver_to == HERE:
+            here = await node_on_this_machine(client)
+            requests = [item._replace(task=msgspec.structs.replace(item.task, deliver_to=here)) for item in requests]
         return_tasks = watch or output.format == "json"
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
@@ -290,6 +294,8 @@ async def _submit_one(
             place = ", ".join(locations(await client.task(error.task)))
             output.note(f"The file is at {place}" if place else f"To follow it: ariacluster task watch {error.task}")
         return Added([], exit_code(error))
+    if task.unsynced and output.for_people:
+        output.note("This node works on its own right now. The cluster takes the download over later.", style="dim")
     if task.source and output.for_people:
         output.note("The cluster has this file. It is copied over the LAN unless it has changed on the server.")
     if verbose:

@@ -9,7 +9,7 @@ import typer
 from rich.text import Text
 
 from ariacluster import units
-from ariacluster.cli.cluster_view import drain_sentence, node_details, node_table
+from ariacluster.cli.cluster_view import drain_sentence, drain_warning_lines, node_details, node_table
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.completion import complete_nodes
 from ariacluster.cli.exit_codes import ExitCode
@@ -85,6 +85,7 @@ async def drain(
     """Empty a node before you switch it off.
 
     It gets no new tasks, and its downloads continue on other nodes. Finished files stay on it.
+    You are warned if the cluster needs its vote, or if it has the only copy of a file.
     """
     if (seconds := units.parse_duration(finish_within)) is None:
         raise typer.BadParameter(
@@ -160,7 +161,7 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
         while True:
             sentence = drain_sentence(node)
             if sentence != printed and output.format != "json":
-                _print_drain(invocation, node)
+                _print_drain(invocation, node, with_warnings=not printed)
             printed = sentence
             if node.drain_until is None:
                 output.say(f"{node.name} accepts tasks again: draining was stopped.")
@@ -182,15 +183,17 @@ async def _wait_until_empty(invocation: Invocation, client: NodeClient, node: No
     return ExitCode.DONE
 
 
-def _print_drain(invocation: Invocation, node: NodeResource) -> None:
-    """Print whether a node is draining and how many tasks are left."""
+def _print_drain(invocation: Invocation, node: NodeResource, *, with_warnings: bool = True) -> None:
+    """Print whether a node is draining and how many tasks are left. An empty node always gets its warnings."""
     if not invocation.output.for_people:
         invocation.output.document(node)
         return
-    cell = node_state(node.status)
+    cell = node_state(node.shown_status)
     line = Text.assemble((f"{cell.text:<13}", cell.style), "  ", (plain(node.name), "bold"))
     sentence = drain_sentence(node) or "accepts tasks again"
     invocation.output.sentence(line.append(f"  {plain(sentence)}"))
+    if with_warnings or not node.tasks_left:
+        invocation.output.lines(drain_warning_lines(node, invocation.output.width))
 
 
 def _show(invocation: Invocation, node: NodeResource) -> None:

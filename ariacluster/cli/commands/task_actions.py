@@ -22,16 +22,17 @@ from ariacluster.cli.task_options import (
     describe_filter,
     filter_of,
     ids_of,
+    node_on_this_machine,
     parse_copies,
     parse_pairs,
     parse_start_time,
 )
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader
-from ariacluster.domain.task import PRIORITIES, TRANSITIONS, TaskState
+from ariacluster.domain.task import HERE, PRIORITIES, TRANSITIONS, TaskState
 from ariacluster.protocol.problems import error_from
 from ariacluster.protocol.requests import TaskFilter, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import BulkResult
+from ariacluster.protocol.resources import BulkResult, TaskResource
 from ariacluster.units import format_count, format_size, plural
 
 TaskArgument = Annotated[
@@ -231,7 +232,7 @@ async def edit(
         typer.Option(
             "--deliver-to",
             metavar="NODE",
-            help="Where the finished files should end up; '' for no other node.",
+            help="Where the finished files should end up; 'here' for this machine, '' for no other node.",
             autocompletion=complete_nodes,
         ),
     ] = None,
@@ -282,8 +283,13 @@ async def edit(
         changes["node"] = None if node in ("any", "") else node
     if not changes:
         raise typer.BadParameter("Nothing to change. Example: --priority high.", param_hint="OPTIONS")
-    patch = TaskPatch(**changes)
-    return await _for_each(invocation, [task], lambda client, ref: client.edit(ref, patch), ARGUMENTS)
+
+    async def run(client: NodeClient, ref: str) -> TaskResource:
+        if deliver_to == HERE:
+            changes["deliver_to"] = await node_on_this_machine(client)
+        return await client.edit(ref, TaskPatch(**changes))
+
+    return await _for_each(invocation, [task], run, ARGUMENTS)
 
 
 async def move(

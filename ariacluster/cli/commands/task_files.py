@@ -147,7 +147,8 @@ def _choose_targets(files: TaskFilesResource, path: str) -> list[Path]:
         raise NotFound("file_error.node_removed" if files.complete and not files.node else "The task has no files yet.")
     if not files.online:
         seen = f" It was last seen {units.format_age(files.last_seen, datetime.now(UTC))}." if files.last_seen else ""
-        raise Unavailable(f"The files are on {files.node.name}, which is offline.{seen} Try again when it is back.")
+        state = files.offline_reason or "offline"
+        raise Unavailable(f"The files are on {files.node.name}, which is {state}.{seen} Try again when it is back.")
     if len(files.files) < files.file_count:
         raise Conflict(f"The task has too many files to list. Save them as an archive: /tasks/{files.id}/archive")
     names = [PurePosixPath(file.name) for file in files.files]

@@ -53,7 +53,7 @@ async def nodes(request: web.Request) -> web.Response:
 @routes.operation("get", paths.NODE, "Get a node", resources.NodeResource, alias=paths.WORKER)
 async def node(request: web.Request) -> web.Response:
     services = await read_services(request)
-    return read_response(services, services.cluster_status.node(request.match_info["id"]))
+    return read_response(services, services.cluster_status.node(request.match_info["id"], before_stop=True))
 
 
 @routes.operation(

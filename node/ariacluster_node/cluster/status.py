@@ -2,15 +2,19 @@
 
 from collections import defaultdict
 from collections.abc import Callable
+from itertools import islice
+
+import msgspec
 
 from ariacluster.domain.errors import NotReady
 from ariacluster.domain.speed_limit import current_limit, is_slow
-from ariacluster.domain.task import ASSIGNED, Task, TaskState
-from ariacluster.messages import message, to_text
+from ariacluster.domain.task import ASSIGNED, CopyState, Task, TaskState, name_of
+from ariacluster.messages import message, shorten, to_text
 from ariacluster.protocol.resources import (
     ClusterResource,
     NamedId,
     NodeResource,
+    OnlyCopiesResource,
     OtherClusterResource,
     RecoveryResource,
     StatusResource,
@@ -22,8 +26,17 @@ from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.node_liveness import OFFLINE_AFTER_S, NodeStatuses
+from ariacluster_node.cluster.voter_selection import (
+    REPLACE_S,
+    STABLE_S,
+    PeerStatus,
+    is_needed_for_majority,
+    keeps_vote_over_restart,
+)
 from ariacluster_node.state.api_resources import node_resource
+from ariacluster_node.state.file_locations import size_of
+from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -35,6 +48,9 @@ UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
 
 MAX_LISTED_ORIGINS = 5
 """Waiting servers listed one by one in the status."""
+
+MAX_NAMED_COPIES = 3
+"""Enough to recognize what a node has. The list of files shows all."""
 
 
 class DrainProgress:
@@ -72,6 +88,53 @@ def _left_on(task: Task) -> str | None:
     return task.data_node if task.state in UNFINISHED and task.data_node != task.assigned_to else None
 
 
+class OnlyCopies:
+    """Tracks which downloads have their files in which folders. The first call reads the whole state; later ones use its
+    changes. Tasks are grouped by all their folders, because a folder stops counting when its last node is removed."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._tasks: defaultdict[tuple[str, ...], dict[str, None]] | None = None
+        self._bytes: defaultdict[tuple[str, ...], int] = defaultdict(int)
+        replica.watch(self._on_applied)
+
+    def on(self, node: str) -> OnlyCopiesResource | None:
+        """Return the downloads that no other node has; None if there are none."""
+        state = self._replica.state
+        if self._tasks is None:
+            self._tasks, self._bytes = defaultdict(dict), defaultdict(int)
+            for task in state.tasks.values():
+                self._count(None, task)
+        own = state.members[node].folder
+        others = {member.folder for member in state.members.values() if member.id != node and not member.witness}
+        groups = {folders: ids for folders, ids in self._tasks.items() if own in folders and others.isdisjoint(folders)}
+        first = islice((task_id for ids in groups.values() for task_id in ids), MAX_NAMED_COPIES)
+        if not (names := [shorten(name_of(state.tasks[task_id]), MAX_NAME_CHARS) for task_id in first]):
+            return None
+        total_bytes = sum(self._bytes[folders] for folders in groups)
+        return OnlyCopiesResource(count=sum(map(len, groups.values())), total_bytes=total_bytes, names=names)
+
+    def _on_applied(self, applied: ApplyResult | None) -> None:
+        if applied is None:
+            self._tasks = None
+        elif self._tasks is not None:
+            for before, after in applied.changes:
+                self._count(before, after)
+
+    def _count(self, before: Task | None, after: Task | None) -> None:
+        assert self._tasks is not None
+        if before and (folders := _stored_in(before)):
+            self._tasks[folders].pop(before.id, None)
+            self._bytes[folders] -= size_of(before)
+        if after and (folders := _stored_in(after)):
+            self._tasks[folders][after.id] = None
+            self._bytes[folders] += size_of(after)
+
+
+def _stored_in(task: Task) -> tuple[str, ...]:
+    return tuple([copy.folder for copy in task.copies if copy.state is CopyState.STORED])
+
+
 class ClusterStatus:
     """Resources of the cluster and its nodes, from the cluster state and the latest status reports."""
 
@@ -89,6 +152,7 @@ class ClusterStatus:
         self._copy_problems = copy_problems
         self._replica = replica
         self._drain_progress = DrainProgress(replica)
+        self._only_copies = OnlyCopies(replica)
         self._node_status = node_status
         self._node_actions = node_actions
         self._local_node = local_node
@@ -102,9 +166,9 @@ class ClusterStatus:
             self._node(view) for view in sorted(self._node_status.views(), key=lambda v: (v.member.name, v.member.id))
         ]
 
-    def node(self, name_or_id: str) -> NodeResource:
-        """Return a member by its id or unique name."""
-        return self._node(self._node_status.view(self._node_actions.find(name_or_id).id))
+    def node(self, name_or_id: str, *, before_stop: bool = False) -> NodeResource:
+        """Return a member by its id or unique name. `before_stop`: with the warnings of a node that is draining."""
+        return self._node(self._node_status.view(self._node_actions.find(name_or_id).id), before_stop=before_stop)
 
     def status(self) -> StatusResource:
         """Return a summary of the cluster and its problems."""
@@ -172,7 +236,7 @@ class ClusterStatus:
                 f"A new cluster starts with the {len(self._replica.state.tasks)} tasks that {me} knows.",
                 f"Changes that {names} made and {me} doesn't have are missing until they are back.",
                 "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
-                f"When {names} are back, they join the new cluster automatically and add their data.",
+                "Nodes that come back join the new cluster automatically and add their data.",
                 "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster "
                 "cluster merge`.",
             ],
@@ -182,10 +246,28 @@ class ClusterStatus:
         status = self._replica.status
         return [NamedId(node, self._replica.state.name_of(node)) for node in (status.missing if status else ())]
 
+    def _absence_problems(self) -> list[str]:
+        """Say that this node works on its own, or else which nodes are offline although they should be on."""
+        cluster, lost = self.cluster(), self._replica.quorum_lost()
+        if lost or cluster.standalone:
+            alone = message(
+                "cluster.standalone", reason=lost or "cluster.no_majority_some", node=self._local_node.member.name
+            )
+            names = [node.name for node in cluster.missing] if lost else []
+            return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names)) if names else alone]
+        # Reports come through the leader, so nodes look offline during an election and for a moment after it.
+        gone = [
+            view.member
+            for view in (self._node_status.views() if cluster.leader else ())
+            if not view.online and view.member.absence == "offline" and view.member.id != self._replica.node_id
+            if view.member.lost_since or (view.silent_for or 0.0) >= OFFLINE_AFTER_S
+        ]
+        names = sorted(member.name for member in gone if not member.witness)
+        problems = [message("cluster.offline", nodes=names, n=len(names))] if names else []
+        return problems + [message("cluster.offline_witness", node=member.name) for member in gone if member.witness]
+
     def _cluster_problems(self) -> list[str]:
-        problems = []
-        if lost := self._replica.quorum_lost():
-            problems.append(message("cluster.recover_hint", reason=lost))
+        problems = self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         for cluster_nodes in self._cluster_merge.other_clusters():
@@ -225,12 +307,12 @@ class ClusterStatus:
             messages.append(message("cluster.more_throttled", n=more))
         return messages
 
-    def _node(self, view: NodeView) -> NodeResource:
+    def _node(self, view: NodeView, *, before_stop: bool = False) -> NodeResource:
         state, node = self._replica.state, view.member.id
         waits_for = []
-        if view.member.drain_until is not None:
+        if draining := view.member.drain_until is not None:
             waits_for = [*sorted(self._drain_progress.left_on(node)), *(task.id for task in state.assigned_to(node))]
-        return node_resource(
+        resource = node_resource(
             view,
             settings=state.settings,
             role=self._local_node.role(view.member),
@@ -238,3 +320,27 @@ class ClusterStatus:
             waits_for=waits_for,
             now=to_datetime(self._clock.now()),
         )
+        if not (draining or before_stop):
+            return resource
+        is_needed = view.online and self._is_needed_for_majority(node)
+        return msgspec.structs.replace(resource, needed_for_majority=is_needed, only_copies=self._only_copies.on(node))
+
+    def _is_needed_for_majority(self, node: str) -> bool:
+        """Return whether the other members would be left without a leader after a normal stop of this one."""
+        voters, members = self._replica.status.voters if self._replica.status else (), self._replica.state.members
+        if node not in voters or len(members) < 2:
+            return False
+        peers = [
+            PeerStatus(
+                node=view.member.id,
+                voter=view.member.id in voters,
+                member=True,
+                connected=view.online,
+                silent_for=0.0 if view.online else REPLACE_S,
+                steady_for=STABLE_S,
+                vote_released=view.member.vote_released,
+                machine=view.member.machine,
+            )
+            for view in self._node_status.views()
+        ]
+        return keeps_vote_over_restart(node, members.values(), voters) or is_needed_for_majority(node, peers)

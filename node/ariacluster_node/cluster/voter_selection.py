@@ -120,6 +120,23 @@ def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange |
     return None
 
 
+def is_needed_for_majority(node: str, peers: Iterable[PeerStatus]) -> bool:
+    """Return whether the others would lack a majority after `node` has handed over its vote as far as it can, and stopped."""
+    replace = msgspec.structs.replace
+    nodes = {s.node: replace(s, vote_released=True) if s.node == node else s for s in peers}
+    leader = node
+    for _ in range(3 * len(nodes)):  # each node is promoted, made leader and removed once at most
+        match next_voter_change(leader, nodes.values()):
+            case None:
+                break
+            case TransferLeadership(successor):
+                leader = successor
+            case step:
+                nodes[step.node] = replace(nodes[step.node], voter=isinstance(step, PromoteVoter))
+    voters = [s for s in nodes.values() if s.voter]
+    return 2 * sum(v.node != node and _is_reachable(v, leader) for v in voters) <= len(voters)
+
+
 def _wanted_count(nodes: Collection[PeerStatus], leader: str) -> int:
     """Return how many nodes should vote. Voters that have crashed still count, as long as the others outnumber them."""
     present = sum(s.is_eligible and _is_reachable(s, leader) for s in nodes)

@@ -41,10 +41,9 @@ class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
     id: str = ""
     name: str = ""
     leader: NamedId | None = None
-    voters: int = 0
     members: int = 0
     has_quorum: bool = False
-    missing: list[NamedId] = []
+    standalone: bool = False
 
 
 class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +63,7 @@ class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     port: int
     status: str = ""
+    offline_reason: str = ""
 
 
 class NodeResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -171,6 +171,7 @@ class KnownNode(msgspec.Struct, frozen=True, kw_only=True):
     api_address: str
     raft_address: str | None = None
     expected_online: bool = False
+    offline_reason: str = ""
 
 
 class ProbeResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -211,8 +212,11 @@ def known_nodes(
             api_address=host_port(member.address, member.port),
             raft_address=raft_addresses.get(member.id),
             expected_online=member.status != "offline",
+            offline_reason=member.offline_reason,
         )
-        nodes.setdefault(member.id, known)
+        # mDNS remembers a machine for minutes after it has gone to sleep.
+        if member.offline_reason or member.id not in nodes:
+            nodes[member.id] = known
     for node_id, api_address in api_addresses.items():
         known = KnownNode(
             id=node_id, name=api_address, api_address=api_address, raft_address=raft_addresses.get(node_id)
@@ -250,7 +254,9 @@ def evaluate_reachability(probes: Iterable[ProbeResult]) -> list[Finding]:
     findings, reached = [], []
     for probe in probes:
         node = probe.node
-        if probe.api_error:
+        if probe.api_error and node.offline_reason:
+            findings.append(ok(CHECK, f"{node.name} is {node.offline_reason}."))
+        elif probe.api_error:
             report = problem if node.expected_online else warning
             address = "" if node.name == node.api_address else f" at {node.api_address}"
             findings.append(report(CHECK, f"{node.name}{address} {probe.api_error}.", _reachability_advice(probe)))
@@ -353,29 +359,15 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
             )
         ]
     reported = [Finding(CLUSTER, "warning", text) for text in status.problems]
-    if not cluster.has_quorum and reported:  # the first one is about the quorum and names the missing voters
-        return [problem(CLUSTER, reported[0].message, ""), *reported[1:]]
+    if (cluster.standalone or not cluster.has_quorum) and reported:
+        return reported  # the first one says that the node works on its own, and names the missing voters
     members = f"{cluster.members} node{'' if cluster.members == 1 else 's'}"
-    missing = join_names(voter.name for voter in cluster.missing) if cluster.missing else ""
-    if not cluster.has_quorum:
-        finding = problem(
-            CLUSTER,
-            f"A majority of the {cluster.voters} voters can't be reached{f': {missing}' if missing else ''}.",
-            "Running downloads continue, but nothing can be changed until they are back. If they are gone for good, run "
-            "`ariacluster cluster recover`.",
-        )
-    elif cluster.leader is None:
+    if cluster.leader is None:
         finding = problem(
             CLUSTER,
             "The cluster has no leader.",
             "Run this command again in a few seconds. An election takes about a second.",
         )
-    elif missing:
-        finding = warning(
-            CLUSTER,
-            f"{cluster.leader.name} leads {members}. Of {cluster.voters} voters, {missing} can't be reached.",
-            "Start them again, or remove those that are gone for good: `ariacluster node rm NAME`.",
-        )
     else:
-        finding = ok(CLUSTER, f"{cluster.name!r}: {cluster.leader.name} leads {members}. All voters are online.")
+        finding = ok(CLUSTER, f"{cluster.name!r}: {cluster.leader.name} leads {members}.")
     return [finding, *reported]

@@ -17,6 +17,9 @@ from ariacluster_node.state.state_machine import ApplyResult
 
 Watcher = Callable[[Sequence[Entry]], None]
 
+WITH_DETAIL = {Kind.TASK_COMPLETED: "copy.delivered", Kind.NODE_STOPPED: "event.node_asleep"}
+"""Kinds that have another text if the entry has a detail."""
+
 
 class HistoryService:
     """Reads the history and passes new entries to watchers."""
@@ -119,9 +122,8 @@ def history_entry(entry: Entry) -> HistoryEntry:
 
 def event_message(entry: Entry) -> str:
     """Return what happened as a message."""
-    is_delivery = entry.kind == Kind.TASK_COMPLETED and entry.detail
     return message(
-        "copy.delivered" if is_delivery else f"event.{entry.kind}",
+        (entry.detail and WITH_DETAIL.get(entry.kind)) or f"event.{entry.kind}",
         n=entry.count,
         name=entry.name or entry.task,
         node=entry.node_name or entry.node,

@@ -13,7 +13,7 @@ from ariacluster.time_zones import to_datetime
 from ariacluster_node.files import copy_placement
 from ariacluster_node.files.copy_scheduler import free_space
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.api_resources import last_seen, offline_message
+from ariacluster_node.state.api_resources import last_seen, offline_message, offline_reason
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import WantCopy
 from ariacluster_node.state.file_commands import needs_download
@@ -80,6 +80,7 @@ class CopyResources:
             path=posixpath.join(member.download_folder, tops.pop() if len(tops) == 1 else task.spec.dir).rstrip("/"),
             online=view.online and not member.folder_away and copy.state is not CopyState.AWAY,
             last_seen=None if view.online else last_seen(view, self._now),
+            offline_reason=offline_reason(view),
             state=CopyState.AWAY if member.folder_away and copy.state in HAS_FILES else copy.state,
             reason=to_text(reason),
             reason_code=reason,
@@ -105,7 +106,7 @@ class CopyResources:
         node, progress = self._nodes.get(member.id), self._progress(task, member)
         obstacle = ""
         if node is None or not node.view.online:
-            obstacle = message("unavailable.offline", node=member.name)
+            obstacle = message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
         elif member.drain_until is not None:
             obstacle = message("unavailable.draining", node=member.name)
         elif member.folder_away:
@@ -148,4 +149,6 @@ def _unavailable(locations: list[LocationResource], damaged: list[LocationResour
     if any(one.online for one in locations):
         return ""
     first = locations[0]
-    return first.reason_code if first.state == CopyState.AWAY else offline_message(first.node.name, first.last_seen)
+    if first.state == CopyState.AWAY:
+        return first.reason_code
+    return offline_message(first.node.name, first.offline_reason, first.last_seen)

@@ -227,8 +227,10 @@ class TaskFiles:
         result = task.result or Result(total_bytes=0, file_count=0)
         files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(task.files_in(), 1)]
         listing = self._listing(task, node, files, result.file_count, result.total_bytes)
-        last_seen = self._cluster_status.node(node).last_seen
-        return msgspec.structs.replace(listing, online=False, last_seen=last_seen)
+        seen = self._cluster_status.node(node)
+        return msgspec.structs.replace(
+            listing, online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason
+        )
 
     def _listing(
         self, task: Task, node: str, files: list[TaskFileResource], file_count: int, total_bytes: int
@@ -253,7 +255,7 @@ class TaskFiles:
         if node not in self._replica.state.members:
             return Unavailable("file_error.node_removed")
         seen = self._cluster_status.node(node)
-        return Unavailable(offline_message(seen.name, seen.last_seen))
+        return Unavailable(offline_message(seen.name, seen.offline_reason, seen.last_seen))
 
 
 class _RunningSource:

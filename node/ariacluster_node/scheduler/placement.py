@@ -188,7 +188,7 @@ def unavailable_reason(view: NodeView, settings: ClusterSettings) -> str:
     """Return why a node takes no task at all; empty if it does."""
     member, report = view.member, view.report
     if not view.online or report is None:
-        return message("unavailable.offline", node=member.name)
+        return message("unavailable.offline", node=member.name, status=f"absence.{member.absence}")
     if member.witness:
         return message("unavailable.witness", node=member.name)
     if member.drain_until is not None:
@@ -316,8 +316,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
         return held
     if not with_room:
         return "waiting.busy"
-    if offline := [c.view.member.name for c in candidates if c.id == task.data_node and not c.view.online]:
-        return message("waiting.data", node=offline[0])
+    if offline := [c.view.member for c in candidates if c.id == task.data_node and not c.view.online]:
+        return message("waiting.data", node=offline[0].name, status=f"absence.{offline[0].absence}")
     return "waiting.scheduler"
 
 

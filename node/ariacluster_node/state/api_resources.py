@@ -74,6 +74,7 @@ def task_resource(
         updated_at=to_datetime(task.updated_at),
         not_before=to_datetime(task.spec.not_before) if task.spec.not_before else None,
         data_node=names.get(task.data_node, task.data_node) if task.data_node else None,
+        deliver_to_name=task.spec.deliver_to and names.get(task.spec.deliver_to, task.spec.deliver_to),
         file_type=file_type(task),
         source=task.source or None,
         needs_link=_needs_link(task),
@@ -85,11 +86,12 @@ def task_resource(
     )
 
 
-def offline_message(node: str, last_seen: datetime | None) -> str:
-    """Return the message that files are on this node, which is offline."""
+def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
+    """Return the message that files are on this node, which is offline. `reason`: see `offline_reason`."""
+    status = f"absence.{reason or 'offline'}"
     if last_seen is None:
-        return message("file_error.offline", node=node)
-    return message("file_error.offline_since", node=node, time=f"{last_seen:%Y-%m-%d %H:%M:%S}")
+        return message("file_error.offline", node=node, status=status)
+    return message("file_error.offline_since", node=node, status=status, time=f"{last_seen:%Y-%m-%d %H:%M:%S}")
 
 
 def _info_hash(task: Task) -> str | None:
@@ -169,14 +171,8 @@ def node_resource(
 
 
 def offline_reason(view: NodeView) -> str:
-    """Return `asleep` or `stopped` if the node is offline and that is normal, else empty. Most machines that sleep can't
-    announce it, so their silence counts as sleep."""
-    member = view.member
-    if view.online:
-        return ""
-    if member.vote_released:
-        return "asleep" if member.suspended else "stopped"
-    return "" if member.machine == "server" else "asleep"
+    """Return `asleep` or `stopped` if the node is offline and that is normal, else empty."""
+    return "" if view.online or view.member.absence == "offline" else view.member.absence
 
 
 def last_seen(view: NodeView, now: datetime) -> datetime | None:

@@ -50,7 +50,7 @@ def _register(state: ClusterState, command: Register, at: int) -> Outcome:
     )
     if known is None:
         state.note(Kind.NODE_JOINED, command.member.id)
-    elif known.vote_released and not command.member.vote_released:
+    elif known.vote_released and not command.member.vote_released and not known.lost_since:
         state.note(Kind.NODE_BACK, command.member.id)
     return None
 
@@ -67,9 +67,13 @@ def _unregister(state: ClusterState, command: Unregister, _at: int) -> Outcome:
 
 
 def _mark_lost(state: ClusterState, command: MarkLost, _at: int) -> Outcome:
-    return _update_member(
-        state, command.node, Kind.NODE_LOST if command.since else Kind.NODE_BACK, lost_since=command.since
-    )
+    known = state.members.get(command.node)
+    kind: Kind | None = Kind.NODE_BACK
+    if known and known.vote_released:
+        kind = None  # it has said that it leaves, and it registers when it is back
+    elif command.since:
+        kind = Kind.NODE_STOPPED if known and known.absence == "asleep" else Kind.NODE_LOST
+    return _update_member(state, command.node, kind, lost_since=command.since)
 
 
 def _release_vote(state: ClusterState, command: ReleaseVote, _at: int) -> Outcome:
@@ -98,13 +102,14 @@ def _set_folder(state: ClusterState, command: SetFolder, _at: int) -> Outcome:
     return None
 
 
-def _update_member(state: ClusterState, node: str, kind: Kind, **fields: Any) -> Outcome:
+def _update_member(state: ClusterState, node: str, kind: Kind | None, **fields: Any) -> Outcome:
     known = state.members.get(node)
     if known is None:
         return _no_such_node(node)
     if (changed := msgspec.structs.replace(known, **fields)) != known:
         state.put_member(changed)
-        state.note(kind, node)
+        if kind:
+            state.note(kind, node, "asleep" if kind is Kind.NODE_STOPPED and changed.absence == "asleep" else "")
     return None
 
 

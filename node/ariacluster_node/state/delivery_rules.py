@@ -9,7 +9,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task import HERE, TaskSpec
 from ariacluster_node.state.cluster_state import ClusterState
 
 ALL = "all"
@@ -37,6 +37,13 @@ def targets(deliver_to: str | None, members: Iterable[Member]) -> list[Member]:
         return deliver_to in (ALL, member.id, member.name)
 
     return [member for member in members if not member.witness and matches(member)]
+
+
+def resolve_here(deliver_to: str | None, me: Member) -> str | None:
+    """Replace `here` by the id of this node, even if another node has that name. Raises `InvalidInput` on a witness."""
+    if deliver_to == HERE and me.witness:
+        raise InvalidInput("node_error.witness_files", node=me.name, field="deliver_to")
+    return me.id if deliver_to == HERE else deliver_to
 
 
 def check_target(deliver_to: str | None, members: Iterable[Member], field: str = "deliver_to") -> None:

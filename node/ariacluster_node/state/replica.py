@@ -320,8 +320,8 @@ class Replica:
             return ""
         names = [self.state.name_of(node) for node in status.missing]
         if not names:
-            return message("cluster.no_majority_some", n=len(status.voters))
-        return message("cluster.no_majority", nodes=names, n=len(status.voters))
+            return "cluster.no_majority_some"
+        return message("cluster.no_majority", nodes=names, n=len(names))
 
     @property
     def stale(self) -> bool:

@@ -36,7 +36,7 @@ from ariacluster.units import format_size
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Edit, Refusal, Relink, Retry, Submit
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.delivery_rules import check_target
+from ariacluster_node.state.delivery_rules import check_target, resolve_here
 from ariacluster_node.state.file_commands import MAX_SOURCES
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
@@ -313,6 +313,7 @@ class Submissions:
         """Validate a request and encrypt its secrets."""
         options: dict[str, Any] = {name: getattr(create, name) for name in SPEC_FIELDS}
         options["not_before"] = _to_ms(create.not_before)
+        options["deliver_to"] = resolve_here(create.deliver_to, self._local_node.member)
         now = self._clock.now() if self._replica.knows_time.is_set() else 0
         spec = task_validation.validate_task(urls=urls_of(create), now=now, **options)
         stored = self._encrypt(spec, repeats)
@@ -335,6 +336,8 @@ class Submissions:
                 options[name] = _merged(options[name], value) if isinstance(value, dict) else value
         if patch.not_before is not UNSET:
             options["not_before"] = _to_ms(patch.not_before)
+        if patch.deliver_to is not UNSET:
+            options["deliver_to"] = resolve_here(patch.deliver_to, self._local_node.member)
         spec = task_validation.validate_task(
             urls=[PLACEHOLDER] if old.document else old.urls,
             now=self._clock.now(),

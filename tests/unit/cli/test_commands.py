@@ -71,7 +71,7 @@ async def test_status_shows_cluster_nodes_and_tasks(site: ServedSite, run: Run) 
     await site.download(one, 1, 2, speed=12_300_000)
     ran = await run("status")
     assert (ran.code, ran.err) == (0, "")
-    for words in ("default  3 nodes", "★ alpha (leader)", "term 1, 3 voters, quorum ✓", "open:", "▰▱ 1/2", "12.3 MB/s"):
+    for words in ("default  3 nodes", "★ alpha (leader)", "beta is offline", "open:", "▰▱ 1/2", "12.3 MB/s"):
         assert words in ran.out
     assert "gamma takes no tasks: The disk is full." in ran.out
     for words in ("○ offline", "3 tasks   ↓ 1 downloading   ✓ 1 completed   ✗ 1 failed"):
@@ -81,7 +81,8 @@ async def test_status_shows_cluster_nodes_and_tasks(site: ServedSite, run: Run) 
 async def test_status_shows_missing_leader(site: ServedSite, run: Run) -> None:
     await lose_majority(site)
     ran = await run("status")
-    assert "no leader right now" in ran.out and "no quorum" in ran.out
+    assert "beta and gamma have votes and are offline, so alpha works on its own" in " ".join(ran.out.split())
+    assert ran.code == 0 and "!" not in ran.out
 
 
 async def test_status_json_contains_the_nodes(site: ServedSite, run: Run) -> None:
@@ -147,7 +148,8 @@ async def test_drain_and_undrain_show_the_state_of_the_node(site: ServedSite, ru
     await site.complete(two)
     assert "empty, and offline" in (await run("node", "ls")).out
     site.report_from("pi")
-    assert "empty: you can switch it off now" in (await run("node", "ls")).out
+    listed = (await run("node", "ls")).out
+    assert "pi has the only copy of 2 downloads" in listed and "you can switch it off" not in listed
     assert "accepts tasks again" in (await run("node", "undrain", "pi")).out
     assert "empty" not in (await run("status")).out
     drained = await run("node", "drain", "pi", "-o", "json")

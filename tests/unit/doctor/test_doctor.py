@@ -440,6 +440,12 @@ def test_unreachable_node_is_reported(online: bool, api_error: str, state: str, 
     assert_finding(other_nodes.evaluate_reachability([probe]), state, *texts)
 
 
+def test_sleeping_node_is_ok() -> None:
+    probe = ProbeResult(node=msgspec.structs.replace(known_node(False), offline_reason="asleep"), api_error=REFUSED)
+    [finding] = other_nodes.evaluate_reachability([probe])
+    assert (finding.state, finding.message) == ("ok", "nas is asleep.")
+
+
 def test_unreachable_consensus_port_is_a_problem() -> None:
     probe = ProbeResult(node=known_node(), response=node_response(), raft_error=REFUSED)
     assert_finding(other_nodes.evaluate_reachability([probe]), "problem", "10.0.0.2:8001 refuses", "TCP port 8001")
@@ -485,15 +491,12 @@ def test_clock_offset_is_measured_from_the_date_header() -> None:
 
 # -- the cluster
 
-VOTERS = [NamedId(NAS, "nas"), NamedId(ATTIC, "attic")]
-
 
 def status(problems: list[str] | None = None, **fields: Any) -> StatusFields:
     healthy: dict[str, Any] = {
         "id": "1834",
         "name": "home",
         "leader": NamedId(NAS, "nas"),
-        "voters": 3,
         "members": 3,
         "has_quorum": True,
     }
@@ -502,15 +505,13 @@ def status(problems: list[str] | None = None, **fields: Any) -> StatusFields:
 
 def test_healthy_cluster_is_ok() -> None:
     [finding] = other_nodes.evaluate_cluster(status())
-    assert (finding.state, finding.message) == ("ok", "'home': nas leads 3 nodes. All voters are online.")
+    assert (finding.state, finding.message) == ("ok", "'home': nas leads 3 nodes.")
 
 
 @pytest.mark.parametrize(
     ("fields", "state", "texts"),
     [
-        ({"has_quorum": False, "leader": None, "missing": VOTERS}, "problem", ["nas and attic", "recover"]),
         ({"leader": None}, "problem", ["no leader"]),
-        ({"missing": VOTERS[1:]}, "warning", ["attic", "node rm"]),
         ({"id": ""}, "warning", ["no cluster yet"]),
     ],
 )
@@ -521,7 +522,7 @@ def test_unhealthy_cluster_is_reported(fields: dict[str, Any], state: str, texts
 def test_problems_reported_by_the_node_are_listed() -> None:
     findings = other_nodes.evaluate_cluster(status(["No quorum.", "Another cluster."], has_quorum=False))
     assert [(finding.state, finding.message) for finding in findings] == [
-        ("problem", "No quorum."),
+        ("warning", "No quorum."),
         ("warning", "Another cluster."),
     ]
     findings = other_nodes.evaluate_cluster(status(["Another cluster."]))

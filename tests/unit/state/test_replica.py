@@ -391,7 +391,7 @@ async def test_failed_sync_for_write_has_reason(site: FakeSite, monkeypatch: pyt
     assert A in a.replica.state.tasks
     for other in (b, c):
         site.consensus.cut(other.me.id)
-    with pytest.raises(NoQuorum, match=r"b and c .*Nothing was changed"):
+    with pytest.raises(NoQuorum, match=r"Nothing was changed.* b and c "):
         await a.replica.sync_for_write()
     for other in (b, c):
         site.consensus.heal(other.me.id)
@@ -445,7 +445,9 @@ async def test_missing_voters_are_named(site: FakeSite, monkeypatch: pytest.Monk
     for other in others:
         site.consensus.cut(other.me.id)
     began = asyncio.get_running_loop().time()
-    with pytest.raises(NoQuorum, match=r"b and c \(of 3 voting nodes\).*Nothing was changed\.") as caught:
+    with pytest.raises(
+        NoQuorum, match=r"^Nothing was changed, because this needs the cluster: b and c have votes"
+    ) as caught:
         await node.replica.propose([Submit(A, SPEC)])
     assert 0.01 < asyncio.get_running_loop().time() - began < 1, "much sooner than a caller would wait"
     assert caught.value.code == "no_quorum"
@@ -491,9 +493,7 @@ async def test_lost_quorum_is_described(site: FakeSite) -> None:
     assert node.replica.quorum_lost() == "", "two of three are enough"
     site.consensus.voters.append("z" * 8)
     site.consensus.cut(third.me.id)
-    assert to_text(node.replica.quorum_lost()) == (
-        "Unreachable: b, c and zzzzzzzz (of 4 voting nodes). Changes need a majority. Running downloads continue."
-    )
+    assert to_text(node.replica.quorum_lost()) == ("b, c and zzzzzzzz have votes and are offline.")
     node.replica.detach()
     assert node.replica.quorum_lost() == ""
 

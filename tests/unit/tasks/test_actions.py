@@ -394,7 +394,8 @@ async def test_problem_of_online_node_is_listed(site: FakeSite, node: SiteNode) 
     site.report_from("b", problem="The disk is full.")
     assert node.cluster_status.status().problems == ["b takes no tasks: The disk is full."]
     site.clock.advance(6)
-    assert node.cluster_status.status().problems == [], "its current status is unknown"
+    [problem] = node.cluster_status.status().problems
+    assert "is offline." in problem, "its current status is unknown"
 
 
 async def test_low_disk_space_is_listed(site: FakeSite, node: SiteNode) -> None:

@@ -8,6 +8,7 @@ import pytest
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
+from ariacluster.messages import message, to_text
 from ariacluster.protocol.requests import NodePatch, SettingsPatch, TaskFilter
 from ariacluster.protocol.resources import HistoryEntry, StatusResource
 from ariacluster_node.cluster.status import ClusterStatus
@@ -52,26 +53,19 @@ class TestProblems:
     def test_healthy_cluster_has_none(self, cluster_status: ClusterStatus) -> None:
         assert cluster.problems(cluster_status.status(), {one.id: one for one in cluster_status.nodes()}) == []
 
-    @pytest.mark.parametrize(
-        ("quorum", "keys"),
-        [(False, ["problem.no_quorum", "problem.offline_no_quorum"]), (True, ["problem.no_leader", "problem.offline"])],
-    )
-    def test_missing_leader_comes_first(self, status: StatusResource, quorum: bool, keys: list[str]) -> None:
-        leaderless = msgspec.structs.replace(status.cluster, leader=None, has_quorum=quorum)
-        found = cluster.problems(
-            msgspec.structs.replace(status, cluster=leaderless), {"id-a": node("a", status="offline")}
-        )
-        assert [one["tone"] for one in found] == ["error", "error"]
-        assert [one["key"] for one in found] == keys
+    async def test_node_without_a_leader_has_one_calm_sentence(self) -> None:
+        site = FakeSite()
+        leader, *others = await site.up("abc")
+        for other in others:
+            site.consensus.cut(other.me.id)
+        [problem] = cluster.problems(leader.cluster_status.status(), {})
+        assert problem["tone"] == "plain" and problem["text"].startswith("cluster.recover_hint ")
 
     def test_offline_node_is_linked(self, status: StatusResource) -> None:
+        code = message("cluster.offline", nodes=["nas"], n=1)
+        status = msgspec.structs.replace(status, problems=[to_text(code)], problem_codes=[code])
         [problem] = cluster.problems(status, {"id-nas": node("nas", status="offline")})
-        assert (problem["name"], problem["to"], problem["values"]) == ("nas", "/nodes/id-nas", {"node": "nas"})
-
-    def test_several_offline_nodes_are_one_problem(self, status: StatusResource) -> None:
-        offline = {f"id-{i}": node(f"n{i}", status="offline") for i in range(6)}
-        [problem] = cluster.problems(status, offline)
-        assert problem["values"] == {"n": 6, "nodes": ["n0", "n1", "n2", "n3", "n4", "n5"]}
+        assert (problem["name"], problem["to"], problem["tone"]) == ("nas", "/nodes/id-nas", "error")
 
     def test_sentence_of_the_node_links_to_the_node_it_is_about(self, status: StatusResource) -> None:
         members = {"id-nas": node("nas"), "id-nas2": node("nas 2")}
@@ -80,10 +74,10 @@ class TestProblems:
         assert about_node["to"] == "/nodes/id-nas 2"
         assert (about_cluster["to"], about_cluster["text"]) == (None, "Run ariacluster cluster recover.")
 
-    def test_only_the_first_problems_are_listed(self, status: StatusResource) -> None:
-        found = cluster.problems(msgspec.structs.replace(status, problems=[f"Problem {i}." for i in range(9)]), {})
-        assert len(found) == cluster.MAX_PROBLEMS
-        assert (found[-1]["key"], found[-1]["values"]) == ("problem.more", {"n": 4})
+    def test_server_that_asks_for_a_pause_does_not_need_the_user(self, status: StatusResource) -> None:
+        code = message("waiting.throttled", server="example.org", time="1 min")
+        status = msgspec.structs.replace(status, problems=[to_text(code)], problem_codes=[code])
+        assert cluster.problems(status, {}) == []
 
 
 class TestNodes:

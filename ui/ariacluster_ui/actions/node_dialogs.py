@@ -11,7 +11,7 @@ from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource
 from ariacluster_ui.dialog import checkbox_field, open_dialog, radio_field, text_field
-from ariacluster_ui.i18n import t
+from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 
 DRAIN_TIMES = {"0": 0.0, "600": 600.0, "3600": 3600.0, "21600": 21_600.0, "86400": 86_400.0}
@@ -31,7 +31,7 @@ class NodeActions:
             return
         match event.args.get("action"):
             case "drain":
-                self.drain(node)
+                await self.drain(node)
             case "undrain":
                 await self.undrain(node)
             case "limits":
@@ -41,7 +41,7 @@ class NodeActions:
             case "remove":
                 self.remove(node)
 
-    def drain(self, node: NodeResource) -> None:
+    async def drain(self, node: NodeResource) -> None:
         client = self._layout.store.client
 
         async def submit(values: dict[str, Any]) -> None:
@@ -54,7 +54,9 @@ class NodeActions:
         options = [(seconds, t(f"drain.within.{seconds}"), "") for seconds in DRAIN_TIMES]
         fields = [radio_field("within", t("drain.within"), "0", options)]
         title, action = t("drain.title", node=node.name), t("drain.action")
-        open_dialog(title, t("drain.text"), action=action, submit=submit, fields=fields)
+        with self._layout.showing_errors():
+            warnings = map(translate, (await client.node(node.id)).stop_warnings)
+            open_dialog(title, t("drain.text"), action=action, submit=submit, fields=fields, warnings=warnings)
 
     async def undrain(self, node: NodeResource) -> None:
         with self._layout.showing_errors():

@@ -179,7 +179,7 @@ class TaskDialogs(TaskActions):
 
         names = {node.id: node.name for node in self._layout.store.nodes.values() if not node.witness}
         target, copies = task.deliver_to or "", str(task.copies or "")
-        nodes = {name: name for name in sorted(names.values()) if name != names.get(target)}
+        nodes = {node: name for node, name in sorted(names.items(), key=lambda one: one[1]) if name != target}
         everywhere = {"all": t("task.delivery.all")}
         targets = nodes | {target: names.get(target, target), "": t("task.delivery.none")} | everywhere
         numbers = {str(n): str(n) for n in range(1, len(names) + 1)} | {copies: copies} | everywhere

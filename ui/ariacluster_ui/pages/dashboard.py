@@ -1,4 +1,4 @@
-"""`/`: problems, speeds, the cluster, the fastest downloads and the latest events."""
+"""`/`: speeds, the cluster, the fastest downloads and the latest events."""
 
 from collections.abc import Callable
 from typing import Any
@@ -16,7 +16,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 def build(layout: Layout) -> None:
-    layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, problems=True)
+    layout.start_page(t("nav.dashboard"), NODE_STATS, FASTEST, HISTORY, speed=False)
     KeyFigures()
     with ui.element("div").classes("ac-columns"):
         SpeedChart()

@@ -30,7 +30,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 
 def build_all(layout: Layout) -> None:
-    layout.start_page(t("nav.nodes"), NODE_STATS, problems=True)
+    layout.start_page(t("nav.nodes"), NODE_STATS, speed=False)
     NodeCards().on("action", NodeActions(layout).handle)
 
 

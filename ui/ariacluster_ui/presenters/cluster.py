@@ -7,7 +7,9 @@ from ariacluster.protocol.resources import NodeResource, StatusResource
 from ariacluster_ui.i18n import message_or_text
 
 WAITING = ("pending", "queued")
-MAX_PROBLEMS = 6
+
+SELF_HEALING = ("waiting.", "cluster.more_throttled")
+"""Problems with these codes end without the user: a server has asked for a pause. The downloads that wait say so."""
 
 
 def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
@@ -22,6 +24,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "cluster": status.cluster.name,
         "mode": status.cluster.mode,
         "leader": {"id": leader.id, "name": leader.name} if leader else None,
+        "alone": status.cluster.works_alone,
         "term": status.cluster.term,
         "voters": status.cluster.voters,
         "nodes_online": len(online),
@@ -42,39 +45,17 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
 
 
 def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[dict[str, Any]]:
-    """Return at most `MAX_PROBLEMS` problems; the last one then counts the rest.
+    """Return the problems that need the user. The banner shows the first one, and the others on request.
 
-    Each has `tone` (error, warn), `icon`, `to` (path of a page, or None), and either `text`, a message of the node, or `key`
-    and `values` of a text that the browser translates. `name` is the part of it that is printed in bold.
+    Each has `tone` (error, warn, plain), `icon`, `to` (path of a page, or None) and `text`, a message of the node. `name` is
+    the part of it that is printed in bold.
     """
-    found: list[dict[str, Any]] = []
-    quorum = status.cluster.has_quorum
-    if status.cluster.leader is None:
-        key = "problem.no_leader" if quorum else "problem.no_quorum"
-        found.append({"tone": "error", "icon": "crown", "key": key, "to": "/nodes"})
-    offline = sorted((node for node in nodes.values() if node.status == "offline"), key=lambda node: node.name)
-    if offline:
-        found.append({"tone": "error", "icon": "cloud-off"} | _offline(offline, quorum=quorum))
     codes = status.problem_codes if len(status.problem_codes) == len(status.problems) else status.problems
-    found += [_reported(text, code, nodes) for text, code in zip(status.problems, codes, strict=True)]
-    if len(found) > MAX_PROBLEMS:
-        rest = len(found) - MAX_PROBLEMS + 1
-        more = {"tone": "warn", "icon": "info", "key": "problem.more", "values": {"n": rest}, "to": "/nodes"}
-        found[MAX_PROBLEMS - 1 :] = [more]
+    pairs = zip(status.problems, codes, strict=True)
+    found = [_reported(text, code, nodes) for text, code in pairs if not code.startswith(SELF_HEALING)]
+    if found and status.cluster.works_alone:
+        found[0] |= {"tone": "plain", "icon": "info"}
     return found
-
-
-def _offline(nodes: list[NodeResource], *, quorum: bool) -> dict[str, Any]:
-    """Describe the offline nodes. The text differs without a quorum, because their downloads can't move then."""
-    if len(nodes) > 1:
-        key = "problem.offline_many" if quorum else "problem.offline_many_no_quorum"
-        values = {"n": len(nodes), "nodes": [node.name for node in nodes]}
-        return {"key": key, "values": values, "to": "/nodes?show=offline"}
-    [node] = nodes
-    key = "problem.offline" if quorum else "problem.offline_no_quorum"
-    if node.witness:
-        key = "problem.offline_witness"
-    return {"key": key, "values": {"node": node.name}, "name": node.name, "to": f"/nodes/{node.id}"}
 
 
 def _reported(text: str, code: str, nodes: Mapping[str, NodeResource]) -> dict[str, Any]:
@@ -85,6 +66,8 @@ def _reported(text: str, code: str, nodes: Mapping[str, NodeResource]) -> dict[s
         "text": message_or_text(code, text.replace("`", "")),
         "to": None,
     }
+    if code.startswith("cluster.offline"):
+        problem |= {"tone": "error", "icon": "cloud-off", "to": "/nodes?show=offline"}
     matches = [node for node in nodes.values() if text.startswith(f"{node.name} ")]
     if matches:
         node = max(matches, key=lambda node: len(node.name))

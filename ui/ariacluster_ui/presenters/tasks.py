@@ -97,6 +97,7 @@ def list_row(task: TaskResource) -> dict[str, Any]:
         "connections": task.connections,
         "priority": task.priority,
         "reason": reason,
+        "unsynced": task.unsynced,
         "copies": copy_rows(task),
         "actions": allowed_actions(task),
         "updated": round(task.updated_at.timestamp()),
@@ -114,6 +115,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "priority": task.priority,
         "tags": _tags(task),
         "only_node": task.node,
+        "unsynced": task.unsynced,
         "reason": message_or_text(task.reason_code, task.error_message or task.reason),
         "assigned": task.status in ASSIGNED
         and task.worker_id is not None

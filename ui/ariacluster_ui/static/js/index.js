@@ -11,7 +11,7 @@ export { Icon } from "ariacluster/controls/icon.js";
 export { Menu } from "ariacluster/controls/menu.js";
 export { fileUrl, lastView, navigate, prefix, queryParams, route, setQuery, url } from "ariacluster/browser/url.js";
 export { canNotify, completedInBackground, notifies, setNotifies } from "ariacluster/browser/notifications.js";
-export { COLORS, NodeChip, nodeColor, nodeName } from "ariacluster/nodes/node_chip.js";
+export { COLORS, NodeChip, absenceOf, isMissing, nodeColor, nodeName } from "ariacluster/nodes/node_chip.js";
 export { preference } from "ariacluster/browser/preferences.js";
 export { sparkline } from "ariacluster/controls/sparkline.js";
 export { dismissToast, loadSnapshot, onMessage, showToast, state } from "ariacluster/state.js";

@@ -88,6 +88,7 @@ export default {
     for (const name of DRAG_EVENTS) removeEventListener(name, this.onDrag);
   },
   computed: {
+    here: ({ nodes }) => nodes.find((node) => node.id === state.summary.node?.id),
     nodes() {
       const workers = Object.values(state.nodes).filter((node) => !node.witness);
       return workers.sort((a, b) => a.name.localeCompare(b.name));
@@ -315,7 +316,7 @@ export default {
       <template v-if="moreOptions">
         <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.tags') }}</span><input v-model="values.tags" name="tags" :aria-invalid="field === 'tags' ? 'true' : null" placeholder="gpu=yes" autocomplete="off" spellcheck="false"><small>{{ t('add.tags_help') }}</small></label>
           <label class="ac-field"><span>{{ t('add.prefer') }}</span><input v-model="values.prefer_tags" name="prefer_tags" :aria-invalid="field === 'prefer_tags' ? 'true' : null" placeholder="disk=ssd" autocomplete="off" spellcheck="false"><small>{{ t('add.prefer_help') }}</small></label></div>
-        <label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
+        <label class="ac-field"><span>{{ t('add.deliver_to') }}</span><select v-model="values.deliver_to" name="deliver_to" :aria-invalid="field === 'deliver_to' ? 'true' : null"><option value="">{{ t('add.deliver_to.same') }}</option><option v-if="here" value="here">{{ t('add.deliver_to.here', {node: here.name}) }}</option><option value="all">{{ t('add.deliver_to.all') }}</option><option v-for="n in nodes" :key="n.id" :value="n.id">{{ n.name }}</option></select><small>{{ t('add.deliver_to.help') }}</small></label>
         <label class="ac-field"><span>{{ t('add.copies') }}</span><select v-model="values.copies" name="copies"><option value="">{{ t('add.deliver_to.same') }}</option><option v-for="n in nodes.length" :key="n" :value="n">{{ n }}</option></select><small>{{ t('add.copies.help') }}</small></label>
         <div class="ac-field-pair"><label class="ac-field"><span>{{ t('add.dir') }}</span><input v-model="values.dir" name="dir" :aria-invalid="field === 'dir' ? 'true' : null" placeholder="isos/debian" autocomplete="off" spellcheck="false"><small>{{ t('add.dir_help') }}</small></label>
           <label class="ac-field"><span>{{ t('add.not_before') }}</span><input v-model="values.not_before" name="not_before" :aria-invalid="field === 'not_before' ? 'true' : null" type="datetime-local"><small>{{ t('add.not_before_help') }}</small></label></div>

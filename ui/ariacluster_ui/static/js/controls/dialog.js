@@ -8,6 +8,7 @@ export default {
   props: {
     heading: String,
     text: String,
+    warnings: Array,
     fields: Array,
     action: String,
     cancelLabel: String,
@@ -54,6 +55,7 @@ export default {
     <header><h2>{{ heading }}</h2><button type="button" class="ac-icon-button" :aria-label="t('close')" @click="cancel"><Icon name="x"/></button></header>
     <div class="ac-dialog-body" :class="fields.length > 4 && 'ac-two-columns'">
       <p v-if="text">{{ text }}</p>
+      <p v-for="warning in warnings" :key="warning" class="ac-warning">{{ warning }}</p>
       <template v-for="f in fields" :key="f.name">
         <fieldset v-if="f.type === 'radio'" class="ac-choices"><legend>{{ f.label }}</legend>
           <label v-for="o in f.options" :key="o.value" :class="['ac-choice', values[f.name] === o.value && 'ac-selected']">

@@ -1,6 +1,6 @@
 // The leader and the other nodes around it. After an election, the old and the new leader change places. If there are too many
 // nodes for that, each one is a cell of a honeycomb.
-import { Icon, format, nodeColor, state, t, url } from "ariacluster";
+import { Icon, format, isMissing, nodeColor, state, t, url } from "ariacluster";
 
 const MAX_AROUND = 12;
 const MAX_NAME = 16;
@@ -23,18 +23,22 @@ const SMALL_CLUSTERS = {
 };
 
 function toneOf(node) {
-  if (node.status === "offline") return "var(--ac-error)";
+  if (node.status === "offline") return isMissing(node) ? "var(--ac-error)" : "var(--ac-faint)";
   return node.status === "draining" ? "var(--ac-warn)" : nodeColor(node.id);
 }
 
 function detailOf(node, speed) {
-  if (["offline", "draining"].includes(node.status)) return t(`status.${node.status}`);
+  if (["offline", "draining"].includes(node.status)) return t(`status.${node.shown_status}`);
   if (node.witness) return t("status.witness");
   return speed ? `↓ ${format.speed(speed)}` : t("status.idle");
 }
 
 const labelOf = (node) =>
-  t("topology.node", { name: node.name, status: t(`status.${node.status}`), cpu: state.nodeStats[node.id]?.cpu || 0 });
+  t("topology.node", {
+    name: node.name,
+    status: t(`status.${node.shown_status}`),
+    cpu: state.nodeStats[node.id]?.cpu || 0,
+  });
 
 export default {
   components: { Icon },
@@ -63,14 +67,15 @@ export default {
       return this.nodes.map((node) => {
         const offline = node.status === "offline";
         const speed = state.nodeSpeeds[node.id]?.[0] || 0;
+        const cpu = (!offline && state.nodeStats[node.id]?.cpu) || 0;
         return {
           id: node.id,
           ...this.positions[node.id],
           name: node.name.length > MAX_NAME ? `${node.name.slice(0, MAX_NAME - 1)}…` : node.name,
-          letter: offline ? "!" : [...node.name][0]?.toUpperCase(),
+          letter: isMissing(node) ? "!" : [...node.name][0]?.toUpperCase(),
           offline,
           tone: toneOf(node),
-          arc: offline ? CIRCUMFERENCE : (CIRCUMFERENCE * (state.nodeStats[node.id]?.cpu || 0)) / 100,
+          arc: (CIRCUMFERENCE * (isMissing(node) ? 100 : cpu)) / 100,
           detail: detailOf(node, speed),
           active: !offline && speed > 0,
           leader: node.id === this.leader,
@@ -106,7 +111,7 @@ export default {
           x: left + (i % columns) * columnWidth + (row % 2 ? columnWidth / 2 : 0),
           y: top + row * size * 1.5,
           fill: `color-mix(in srgb, ${toneOf(node)} ${percent}%, var(--ac-surface))`,
-          offline,
+          missing: isMissing(node),
           leader: node.id === this.leader,
           label: labelOf(node),
         };
@@ -115,7 +120,7 @@ export default {
     hint() {
       const node = state.nodes[this.hovered];
       if (node)
-        return `${node.name} · ${t(`status.${node.status}`)} · ↓ ${format.speed(state.nodeSpeeds[node.id]?.[0] || 0)}`;
+        return `${node.name} · ${t(`status.${node.shown_status}`)} · ↓ ${format.speed(state.nodeSpeeds[node.id]?.[0] || 0)}`;
       return t(this.honeycomb ? "topology.honeycomb" : "topology.ring");
     },
   },
@@ -146,7 +151,7 @@ export default {
       <text class="ac-topology-name" y="${RADIUS + 17}">{{ circle.name }}</text>
       <text class="ac-topology-detail" y="${RADIUS + 32}">{{ circle.detail }}</text>
     </a>
-    <text v-if="!center && circles.length" x="${WIDTH / 2}" y="150" text-anchor="middle" style="fill: var(--ac-error); font-weight: 600">{{ t('topology.no_leader') }}</text>
+    <text v-if="!center && circles.length" x="${WIDTH / 2}" y="150" text-anchor="middle" style="fill: var(--ac-muted); font-weight: 600">{{ t('topology.no_leader') }}</text>
     <text v-if="circles.length === 1" x="${WIDTH / 2}" y="250" text-anchor="middle" style="fill: var(--ac-muted)">{{ t('topology.one_node') }}</text>
     <text v-if="circles.length === 1" x="${WIDTH / 2}" y="272" text-anchor="middle" style="fill: var(--ac-text); font-family: var(--ac-mono); font-size: 12px">ariacluster up</text>
   </svg>
@@ -155,7 +160,7 @@ export default {
       :style="{transform: 'translate(' + cell.x + 'px,' + cell.y + 'px)'}">
       <polygon class="ac-topology-cell" :points="cell.points" :style="{fill: cell.fill}"/>
       <g v-if="cell.leader" class="ac-crown" transform="translate(-9 -9) scale(.75)" style="stroke: var(--ac-text)"><use href="#i-crown" width="24" height="24"/></g>
-      <text v-else-if="cell.offline" aria-hidden="true" y="4" text-anchor="middle" style="fill: var(--ac-error); font-weight: 700; font-size: 12px">!</text>
+      <text v-else-if="cell.missing" aria-hidden="true" y="4" text-anchor="middle" style="fill: var(--ac-error); font-weight: 700; font-size: 12px">!</text>
     </a>
   </svg>
 </section>`,

@@ -1,5 +1,5 @@
 // The copies of a download's files and its transfers (`copy_rows` in presenters/tasks.py), and whether they can be read.
-import { Icon, NodeChip, fileUrl, format, nodeName, state, t, translate } from "ariacluster";
+import { Icon, NodeChip, absenceOf, fileUrl, format, nodeName, state, t, translate } from "ariacluster";
 
 const VIEWABLE = /\.(mp4|m4v|webm|mkv|mov|mp3|m4a|m4b|flac|ogg|opus|wav|jpe?g|png|gif|webp|avif|pdf|txt)$/i;
 
@@ -12,6 +12,8 @@ const COPY_STATES = {
   waiting: { icon: "clock", tone: "warn" },
   away: { icon: "unplug", tone: "warn" },
   offline: { icon: "cloud-off", tone: "plain" },
+  asleep: { icon: "moon", tone: "plain" },
+  stopped: { icon: "power-off", tone: "plain" },
   dropping: { icon: "trash-2", tone: "plain" },
   surplus: { icon: "log-out", tone: "plain" },
   stored: { icon: "check", tone: "ok" },
@@ -34,11 +36,14 @@ export function awayText({ copies }) {
   const [{ node }] = locations;
   const seen = state.nodeStats[node]?.seen;
   const since = seen ? ` ${t("files.seen", { time: format.age(state.now - seen) })}` : "";
-  return t("files.away_until", { node: nodeName(node) }) + since;
+  return t("files.away_until", { node: nodeName(node), status: absenceOf(node) }) + since;
 }
 
+const isNormalWait = (copy) => copy.state === "waiting" && state.nodes[copy.node].shown_status !== "offline";
+
 function describe(copy) {
-  const name = copy.intact && !isOnline(copy) ? "offline" : copy.state;
+  const name =
+    isOnline(copy) || !(copy.intact || isNormalWait(copy)) ? copy.state : state.nodes[copy.node].shown_status;
   const percent = "percent" in copy ? format.wholePercent(Math.floor(copy.percent)) : "";
   const reason = translate(copy.reason) || (name === "surplus" ? t("copies.surplus_help") : "");
   return { ...copy, ...COPY_STATES[name], state: name, label: t(`copies.state.${name}`), progress: percent, reason };

@@ -1,13 +1,25 @@
-// The title of a page, the state of the cluster below it, and its problems, the worst first.
-import { Icon, completedInBackground, format, lastView, loadSnapshot, state, t, translate, url } from "ariacluster";
+// The title of a page, the state of the cluster below it, and one banner if something needs the user.
+import {
+  Icon,
+  absenceOf,
+  completedInBackground,
+  format,
+  isMissing,
+  lastView,
+  loadSnapshot,
+  state,
+  t,
+  translate,
+  url,
+} from "ariacluster";
 
 let lastTopics = null;
 
 export default {
   components: { Icon },
-  props: { title: String, topics: Array, problems: Boolean, back: String, backText: String },
+  props: { title: String, topics: Array, showSpeed: Boolean, back: String, backText: String },
   emits: ["add"],
-  data: () => ({ state }),
+  data: () => ({ state, expanded: false }),
   computed: {
     summary: () => state.summary,
     // There was never a connection to a node: the page has nothing to show.
@@ -22,14 +34,27 @@ export default {
     },
     speed: () => state.speedHistory.down.at(-1),
     tone() {
-      const { connected, leader, nodes_online: online, nodes_total: total } = state.summary;
-      if (!connected || this.isLost || leader === null) return "error";
-      return online < total ? "warn" : "ok";
+      if (state.summary.alone) return "plain";
+      return state.summary.leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
+    },
+    // "All 3 nodes online", or how many are, and why the others are not.
+    nodeTexts() {
+      const { alone, node, nodes_online: n, nodes_total: all } = state.summary;
+      if (alone) return [t("header.standalone", { node: node.name })];
+      const absent = Object.values(state.nodes).filter((one) => one.status === "offline");
+      const texts = [n === all ? t("header.all_online", { n }) : t("header.online", { n, all })];
+      if (absent.length === 1)
+        return [...texts, t("header.absent", { node: absent[0].name, status: absenceOf(absent[0].id) })];
+      for (const reason of ["asleep", "stopped"]) {
+        const count = absent.filter((one) => one.shown_status === reason).length;
+        if (count) texts.push(t(`header.${reason}`, { n: count }));
+      }
+      return texts;
     },
     problemRows() {
-      if (!this.problems || this.isLost) return [];
+      if (this.isLost) return [];
       return (state.summary.problems || []).map((problem) => {
-        const text = problem.text ? translate(problem.text) : t(problem.key, problem.values);
+        const text = translate(problem.text);
         return { ...problem, text, parts: format.splitAround(text, problem.name) };
       });
     },
@@ -64,10 +89,10 @@ export default {
       <p v-if="isLost" class="ac-cluster-status"><i class="ac-dot ac-dot-error"></i><span>{{ t('header.lost') }}</span></p>
       <p v-else-if="summary.nodes_total !== undefined" class="ac-cluster-status">
         <i :class="'ac-dot ac-dot-' + tone"></i>
-        <span>{{ summary.nodes_online === summary.nodes_total ? t('header.all_online', {n: summary.nodes_total}) : t('header.online', {n: summary.nodes_online, all: summary.nodes_total}) }}</span>
+        <span>{{ nodeTexts.join(' · ') }}</span>
         <template v-if="summary.leader"><span class="ac-sep ac-desktop-only">·</span><span class="ac-desktop-only ac-leader" :title="t('header.term', {term: String(summary.term)})"><Icon name="crown"/>{{ t('header.leader', {name: summary.leader.name}) }}</span></template>
-        <template v-if="speed >= 1 && !problems && !back"><span class="ac-sep">·</span><span class="ac-num" :title="t('kpi.down')">↓ {{ formatSpeed(speed) }}</span></template>
-        <template v-if="summary.stale"><span class="ac-sep">·</span><span>{{ t('header.stale') }}</span></template>
+        <template v-if="speed >= 1 && showSpeed && !back"><span class="ac-sep">·</span><span class="ac-num" :title="t('kpi.down')">↓ {{ formatSpeed(speed) }}</span></template>
+        <template v-if="summary.stale && !summary.alone"><span class="ac-sep">·</span><span>{{ t('header.stale') }}</span></template>
       </p>
       <p v-else class="ac-cluster-status"><span>{{ state.ready ? t('header.waiting') : t('header.loading') }}</span></p>
     </div>
@@ -75,11 +100,12 @@ export default {
       <button class="ac-button ac-primary ac-add" type="button" @click="$emit('add')"><Icon name="plus"/>{{ t('add.title') }}<kbd>A</kbd></button>
     </div>
   </div>
-  <div v-if="problemRows.length" class="ac-problems" role="region" :aria-label="t('problem.label')">
-    <div v-for="p in problemRows" :key="p.text" :class="'ac-problem ac-problem-' + p.tone">
+  <div v-if="problemRows.length" :class="'ac-problems ac-problem-' + problemRows[0].tone" role="region" :aria-label="t('problem.label')">
+    <div v-for="(p, row) in expanded ? problemRows : problemRows.slice(0, 1)" :key="p.text" class="ac-problem">
       <Icon :name="p.icon"/>
       <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template></p>
       <a v-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
+      <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>
   <div v-if="noData" class="ac-card ac-empty"><Icon name="unplug"/><b>{{ t('no_node.title', {url: summary.url}) }}</b><p>{{ t('no_node.text') }}</p><code class="ac-code">ariacluster up</code><p>{{ translate(summary.error) }}</p></div>

@@ -11,6 +11,12 @@ export function nodeColor(id) {
 
 export const nodeName = (id) => state.nodes[id]?.name || id || "";
 
+// For `{status:text}` in a text about a node that is offline: the word "asleep", "stopped" or "offline".
+export const absenceOf = (id) => `absence.${state.nodes[id]?.shown_status}`;
+
+// Whether a node is offline although it should be on. A node that works on its own can't tell.
+export const isMissing = (node) => node.shown_status === "offline" && !state.summary.alone;
+
 export const NodeChip = {
   props: { id: String, link: Boolean },
   setup: () => ({ nodeColor, nodeName, url }),

@@ -33,7 +33,7 @@ export default {
     draining() {
       const { status, left, drain_until: until } = this.view;
       if (status !== "draining") return "";
-      if (!left) return t("node.drained");
+      if (!left) return t(this.view.stop_warnings.length ? "node.drained_but" : "node.drained");
       const text = t("node.draining", { n: left });
       return until > state.now ? `${text} ${t("node.draining_until", { time: format.shortTime(until) })}` : text;
     },
@@ -62,7 +62,7 @@ export default {
     </div>
   </div>
   <p v-if="view.problem" class="ac-warning">{{ translate(view.problem) }}</p>
-  <p v-if="draining" class="ac-warning">{{ draining }}</p>
+  <p v-if="draining" class="ac-warning">{{ [draining, ...view.stop_warnings.map(translate)].join(' ') }}</p>
   <div class="ac-node-header-body"><LoadBars :node="view"/>
     <dl class="ac-facts"><div v-for="f in facts" :key="f.name"><dt>{{ f.name }}</dt><dd :class="['ac-truncate', f.mono && 'ac-mono']" :title="f.text">{{ f.text }}</dd></div></dl></div>
 </div>

@@ -1,10 +1,13 @@
 // What the cards, the table and the page of a node share.
-import { format, nodeColor, sparkline, state, t } from "ariacluster";
+import { format, isMissing, nodeColor, sparkline, state, t } from "ariacluster";
 
 const DEFAULT_PORT = /:8000$/;
+const OFFLINE_ICONS = { offline: "cloud-off", asleep: "moon", stopped: "power-off" };
 
 function statusPill(node) {
-  if (node.status === "offline") return { tone: "error", icon: "cloud-off", text: t("status.offline") };
+  const shown = node.shown_status;
+  if (node.status === "offline")
+    return { tone: isMissing(node) ? "error" : "plain", icon: OFFLINE_ICONS[shown], text: t(`status.${shown}`) };
   if (node.problem) return { tone: "warn", icon: "triangle-alert", text: t("status.problem") };
   if (node.status === "draining") return { tone: "warn", icon: "inbox", text: t("status.draining") };
   if (node.leader) return { tone: "gold", icon: "crown", text: t("status.leader") };

@@ -1,5 +1,5 @@
 // One row of the list, a card on a phone. A component of its own, so that a change redraws only this row.
-import { Icon, NodeChip, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
+import { Icon, NodeChip, absenceOf, format, nodeColor, nodeName, state, t, translate, url } from "ariacluster";
 import { CopyPills, awayText, downloadUrl, isOnline } from "ariacluster/files/copies.js";
 
 const KIND_ICONS = { magnet: "magnet", torrent: "magnet", metalink: "link" };
@@ -48,7 +48,7 @@ export const TaskRow = {
     },
     reason() {
       if (isRunning(this.task) && !isOnline(this.task))
-        return t("tasks.node_offline", { node: nodeName(this.task.node) });
+        return t("tasks.node_offline", { node: nodeName(this.task.node), status: absenceOf(this.task.node) });
       return awayText(this.task) || translate(this.task.reason);
     },
     // The column of the node is enough for a single copy that is simply there.
@@ -83,7 +83,7 @@ export const TaskRow = {
 <div role="row" :data-task="task.id" :class="['ac-tr', 'ac-status-' + task.status, showCopies && 'ac-with-copies', selected && 'ac-selected-row', current && 'ac-current']">
   <span role="cell" class="ac-td-check"><input type="checkbox" :checked="selected" :aria-label="t('tasks.select', {name: task.name})" @click.stop="toggle"></span>
   <span role="cell" class="ac-td-name"><span class="ac-kind"><Icon :name="kindIcon"/></span><span class="ac-td-text"><a class="ac-truncate" :href="url('/tasks/' + task.id)" :title="task.name"><bdi>{{ task.name }}</bdi></a>
-    <small class="ac-td-meta"><CopyPills v-if="showCopies" :copies="task.copies"/><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
+    <small class="ac-td-meta"><CopyPills v-if="showCopies" :copies="task.copies"/><span v-if="task.unsynced" class="ac-tag" :title="t('tasks.unsynced_help')"><Icon name="map-pin"/>{{ t('tasks.unsynced') }}</span><span v-if="task.priority !== 'normal'" :class="['ac-tag', 'ac-priority', 'ac-priority-' + task.priority]"><Icon name="zap"/>{{ t('priority.' + task.priority) }}</span><button v-for="one in task.tags.slice(0, 2)" :key="one" type="button" class="ac-tag" :title="t('tasks.only_tag', {tag: one})" @click.stop="$emit('tag', one)"><bdi class="ac-truncate">{{ one }}</bdi></button><span v-if="task.tags.length > 2" class="ac-desktop-only" :title="task.tags.join(', ')">+{{ task.tags.length - 2 }}</span><span class="ac-phone-only ac-truncate ac-num"><i v-if="task.node" class="ac-square" :style="{background: nodeColor(task.node)}" :title="nodeName(task.node)"></i>{{ phoneText }}</span><span v-if="reason" :class="['ac-truncate', 'ac-reason', task.status === 'failed' && 'ac-danger']" :title="reason">{{ reason }}</span></small></span></span>
   <span role="cell" class="ac-td-status"><span :class="'ac-pill ac-tone-' + icon[1]" :title="t('state.' + task.status)"><Icon :name="icon[0]"/><span class="ac-pill-text">{{ t('state.' + task.status) }}</span></span></span>
   <ProgressCells :task="task" :tone="icon[1]" :minute="minute"/>
   <span role="cell" class="ac-td-node"><NodeChip v-if="task.node" :id="task.node" link/></span>

@@ -138,6 +138,8 @@ export default {
         { name: t("task.changed"), text: format.ago(state.now - task.updated) },
       ];
       for (const [name, text] of task.limits) facts.push({ name: t(`option.${name}`), text });
+      if (task.unsynced)
+        facts.push({ name: t("topology.title"), text: t("tasks.unsynced"), title: t("tasks.unsynced_help") });
       if (task.only_node) facts.push({ name: t("task.pinned"), text: nodeName(task.only_node) });
       const named = (value) => (value === "all" ? t("task.delivery.all") : nodeName(value));
       if (task.deliver_to) facts.push({ name: t("task.deliver_to"), text: named(task.deliver_to) });

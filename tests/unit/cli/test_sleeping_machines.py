@@ -1,0 +1,100 @@
+"""A home where machines sleep: what is normal, what `drain` warns of, and `--deliver-to here`."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.member import Member
+from ariacluster.protocol.requests import TaskCreate, TaskPatch
+from ariacluster.protocol.resources import OnlyCopiesResource
+from ariacluster_node.events.history_query import HistoryService
+from ariacluster_node.state.commands import MarkLost, Register, ReleaseVote, Remove
+from tests.support.cli import Run
+from tests.support.fakes.served_site import ServedSite
+from tests.support.fakes.site import FakeSite
+
+URL = "https://example.org/a.iso"
+
+
+@pytest.mark.parametrize(
+    ("fields", "word", "kind"),
+    [
+        ({"machine": "laptop"}, "asleep", "node_stopped"),
+        ({"vote_released": True}, "stopped", "node_stopped"),
+        ({}, "offline", "node_lost"),
+    ],
+)
+async def test_only_an_unexpected_absence_is_a_problem(
+    site: ServedSite, run: Run, fields: dict[str, Any], word: str, kind: str
+) -> None:
+    beta = (await site.add("beta")).me.id
+    [task] = await site.put("pending")
+    await site.complete(task, node="beta")
+    await site.stop("beta")
+    member = site.leader().replica.state.members[beta]
+    await site.commit(
+        ReleaseVote(beta) if word == "stopped" else Register(replace(member, **fields)), MarkLost(beta, 1)
+    )
+    status = (await run("status")).out
+    assert f"beta is {word}" in status and ("!" in status) is (word == "offline")
+    assert f"which is {word}" in (await run("task", "get", task)).err
+    [event] = HistoryService(site.leader().replica).query(kinds=["node_lost", "node_stopped"])
+    assert event.kind == kind and word in event.text
+
+
+@pytest.mark.parametrize(
+    ("machines", "voters", "online", "needed"),
+    [
+        ("server", "a", "a", False),
+        ("server laptop", "a", "ab", True),
+        ("laptop laptop", "a", "ab", False),
+        ("laptop laptop", "a", "a", True),
+        ("server server server", "abc", "abc", False),
+        ("server server server", "abc", "a", True),
+        ("server laptop laptop", "abc", "ab", False),
+    ],
+)
+async def test_node_is_needed_if_nobody_can_take_its_vote(
+    machines: str, voters: str, online: str, needed: bool
+) -> None:
+    site, kinds = FakeSite(), machines.split()
+    nodes = await site.up("abc"[: len(kinds)])
+    await site.commit(*(Register(replace(one.me, machine=kind)) for one, kind in zip(nodes, kinds, strict=True)))
+    site.consensus.voters[:] = [site.nodes[name].me.id for name in voters]
+    site.report_from(*online)
+    assert nodes[0].cluster_status.node("a", before_stop=True).needed_for_majority is needed
+
+
+async def test_only_copies_follow_tasks_and_members(site: ServedSite, run: Run) -> None:
+    await site.add("beta")
+    one, two, three = await site.put("pending", "pending", "pending")
+    await site.complete(one, 10, "one.iso")
+    await site.complete(three, 10, "elsewhere.iso", node="beta")
+    assert "alpha has the only copy of one.iso (10 B)" in (await run("node", "drain", "alpha")).out
+    await site.complete(two, 20, "two.iso")
+    await site.commit(Remove(one))
+    status = site.leader().cluster_status
+    assert status.node("alpha").only_copies == OnlyCopiesResource(count=1, total_bytes=20, names=["two.iso"])
+    alpha = site.leader().replica.state.members[site.leader().me.id]
+    await site.commit(Register(replace(alpha, id="f" * 8, name="same-folder")))
+    assert status.node("alpha").only_copies is None
+
+
+async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:
+    node = site.leader()
+    await site.commit(Register(Member(id="f" * 8, name="here", address="x", port=1, raft_address="x:2")))
+    task = await node.submit(TaskCreate(url=URL, deliver_to="here"))
+    assert (task.deliver_to, task.deliver_to_name) == (node.me.id, "alpha")
+    [other] = await site.put("pending")
+    assert (await node.task_actions.edit(other, TaskPatch(deliver_to="here"))).deliver_to == node.me.id
+
+
+async def test_here_is_the_machine_of_the_command(site: ServedSite, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    beta, own = (await site.add("beta")).me, set[str]()
+    monkeypatch.setattr("ariacluster.protocol.allowed_networks.is_this_machine", own.__contains__)
+    ran = await run("add", URL, "--deliver-to", "here")
+    assert ran.code == 2 and "No node of the cluster stores files on this machine" in ran.err
+    own.add(beta.address)
+    assert (await run("add", URL, "--deliver-to", "here")).code == 0
+    assert [task.spec.deliver_to for task in site.leader().replica.state.tasks.values()] == [beta.id]
