@@ -175,7 +175,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         await asyncio.gather(*(host.kill() for host in lab.hosts[1:]))
 
         async def refused() -> Any:
-            code, body = await survivor.call("POST", "/tasks", {"url": origin.url("/bytes/1/no")})
+            code, body = await survivor.call("PATCH", "/settings", {"max_attempts": 2})
             return body if code == 503 and body["code"] == "no_quorum" else None
 
         problem = await lab.until(refused, "writes are refused", within=10)
@@ -183,7 +183,8 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         status = await survivor.status()
         assert {node["name"] for node in status["cluster"]["missing"]} == {host.name for host in lab.hosts[1:]}
         assert "cluster recover" in status["problems"][0]
-        assert set(await tasks(survivor)) == {finished, running}
+        alone = await submit(survivor, origin, "alone")
+        assert set(await tasks(survivor)) == {finished, running, alone}
         code, body = await survivor.call("POST", "/cluster/recover", {"confirm": "yes"})
         assert (code, body["field"]) == (400, "confirm")
 
@@ -191,7 +192,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
         assert answer["id"] != before
         assert answer["has_quorum"]
         later = await submit(survivor, origin, "later")
-        known = await all_completed(lab, survivor, [finished, running, later])
+        known = await all_completed(lab, survivor, [finished, running, alone, later])
         assert known[running]["attempt"] == 1
         assert origin.served[f"/bytes/{SIZE}/running"] == SIZE
 
@@ -202,7 +203,7 @@ async def test_cluster_without_quorum_reports_it_and_can_be_recovered() -> None:
 
         async def united() -> bool:
             tables = [await tasks(host) for host in lab.hosts]
-            return all(table.keys() == {finished, running, later, unseen} for table in tables)
+            return all(table.keys() == {finished, running, alone, later, unseen} for table in tables)
 
         await lab.until(united, "all nodes have all tasks")
         assert (await survivor.status())["problems"] == []

@@ -188,8 +188,8 @@ async def read_staleness(host: Host, path: str) -> tuple[int, str | None]:
         return answer.status, answer.headers.get(STALE)
 
 
-async def without_quorum(lab: Lab, hosts: Sequence[Host], task: dict[str, Any]) -> None:
-    """Check that each host reports the lost quorum, marks reads as stale, and refuses writes at once."""
+async def without_quorum(lab: Lab, hosts: Sequence[Host]) -> None:
+    """Check that each host reports the lost quorum, marks reads as stale, and refuses changes of the cluster at once."""
 
     async def known() -> bool:
         return not any(status["cluster"]["has_quorum"] for status in await statuses(*hosts))
@@ -199,7 +199,7 @@ async def without_quorum(lab: Lab, hosts: Sequence[Host], task: dict[str, Any]) 
         assert await read_staleness(host, "/tasks") == (200, "true")
         assert await read_staleness(host, "/nodes") == (200, "true")
         begun = time.monotonic()
-        code, problem = await host.call("POST", "/tasks", task)
+        code, problem = await host.call("PATCH", "/settings", {"max_attempts": 2})
         assert (code, problem["code"]) == (503, "no_quorum"), problem
         assert time.monotonic() - begun < ANSWERS_WITHIN
         assert (await host.status())["problems"], "and what the user can do"
@@ -264,15 +264,19 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
             await downloading(lab, was.leader, ids[f"runs-{host.name}"], host)
 
         await part(lab, minority, majority)
-        at_once = [asyncio.create_task(h.call("POST", "/tasks", task_of(origin, "at-once"))) for h in minority]
+        names = [f"at-once-{host.name}" for host in minority]
+        at_once = [
+            asyncio.create_task(host.call("POST", "/tasks", task_of(origin, name)))
+            for host, name in zip(minority, names, strict=True)
+        ]
         cut_at = time.monotonic()
         ids["accepted"] = await submit(majority[0], task_of(origin, "accepted"))
         assert time.monotonic() - cut_at < DECIDES_WITHIN
         assert await read_staleness(majority[2], "/tasks") == (200, "false")
-        await without_quorum(lab, minority, task_of(origin, "refused"))
-        for code, problem in await asyncio.gather(*at_once):
-            # A write already in the old leader's log has an unknown outcome. Any other was refused.
-            assert problem["code"] in ("no_quorum", "unknown_outcome"), (code, problem)
+        await without_quorum(lab, minority)
+        # One of them is already in the old leader's log, and the other one on its way there.
+        answers = dict(zip(names, await asyncio.gather(*at_once), strict=True))
+        assert [code for code, _ in answers.values()] == [202, 202], answers
         assert time.monotonic() - cut_at < DETECTS_WITHIN + ANSWERS_WITHIN
 
         for host in minority:
@@ -280,6 +284,7 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
             # Now let the reassigned attempt finish. It counts although it finishes later.
             origin.throttle(f"/bytes/{SIZE}/runs-{host.name}", None)
         await completed(lab, majority[1], *ids.values())
+        ids |= {name: task["id"] for name, (_, task) in answers.items()}
 
         await lab.heal()
         await lab.one_cluster(within=HEALED_WITHIN)
@@ -292,7 +297,7 @@ async def test_majority_continues_and_minority_reports_no_quorum(grown: Lab) -> 
 
 
 async def test_running_downloads_continue_without_any_quorum(grown: Lab) -> None:
-    """Sides of two, two and one hosts: no side accepts writes."""
+    """Sides of two, two and one hosts: no side has a leader, and each host completes its own downloads."""
     lab = grown
     origin = await lab.origin()
     async with whole(lab) as was:
@@ -307,13 +312,13 @@ async def test_running_downloads_continue_without_any_quorum(grown: Lab) -> None
             await downloading(lab, other, ids[f"goes-on-{host.name}"], host)
 
         await part(lab, *sides)
-        await without_quorum(lab, lab.hosts, task_of(origin, "nobody-takes-it"))
+        await without_quorum(lab, lab.hosts)
         for host in at_work:
             await on_disk(lab, host, origin, f"goes-on-{host.name}")
+            await completed(lab, host, ids[f"goes-on-{host.name}"])
         for host in lab.hosts:
-            assert {task["status"] for task in (await tasks(host)).values()} == {"downloading"}, (
-                "no node could report more"
-            )
+            foreign = [task for task in (await tasks(host)).values() if task["worker_name"] != host.name]
+            assert {task["status"] for task in foreign} == {"downloading"}, "no node could report more"
 
         await lab.heal()
         await lab.one_cluster(within=HEALED_WITHIN)
@@ -348,9 +353,9 @@ async def test_one_way_cut_between_leader_and_follower_keeps_the_leader(grown: L
             ids[name] = await submit(host, task_of(origin, name, on=host))
             assert time.monotonic() - begun < DECIDES_WITHIN
         await completed(lab, was.leader, *ids.values())
-        if deaf == "follower":  # checked once: it reaches a quorum, so it only reports the missing leader after trying
-            code, problem = await follower.call("POST", "/tasks", task_of(origin, "refused"))
-            assert (code, problem["code"]) == (503, "no_leader"), problem
+        code, task = await follower.call("POST", "/tasks", task_of(origin, f"alone-{deaf}"))
+        assert code == 202, "it reaches a quorum, but no leader"
+        ids[f"alone-{deaf}"] = task["id"]
 
         await lab.heal()
         await lab.one_cluster(within=HEALED_WITHIN)
@@ -369,7 +374,7 @@ async def test_leader_that_cannot_send_is_replaced(grown: Lab) -> None:
         begun = time.monotonic()
         ids = {"succeeded": await submit(was.voters[0], task_of(origin, "succeeded"))}
         assert time.monotonic() - begun < DECIDES_WITHIN
-        await without_quorum(lab, [was.leader], task_of(origin, "refused"))
+        await without_quorum(lab, [was.leader])
         await completed(lab, was.voters[1], *ids.values())
 
         await lab.heal()

@@ -95,6 +95,8 @@ class LocalTable:
     def apply(self, proposal: Proposal, refusal: Refusal) -> ApplyResult:
         """Apply the commands that need no leader. The others get `refusal`."""
         state = self.state
+        if (committed := state.recent_proposals.get(proposal.id)) is not None:  # just before the leader was lost
+            return ApplyResult(committed)
         is_allowed = list(map(self._allows, proposal.commands))
         commands = tuple(command for command, allowed in zip(proposal.commands, is_allowed, strict=True) if allowed)
         history, state.history = state.history, History()
@@ -183,14 +185,14 @@ def _with_progress(known: Task, own: Task, me: str) -> Task:
     return replace(known, spare_nodes=(*known.spare_nodes, me))
 
 
-def unlisted_manifests(changes: Mapping[str, LocalChange], cluster: ClusterState) -> list[str]:
-    """Return the manifests of downloads that this node has completed alone, but whose tasks have other files or none in the
-    cluster."""
+def superseded_manifests(changes: Mapping[str, LocalChange], cluster: ClusterState) -> list[str]:
+    """Return the manifests of the downloads that this node has completed alone, and the cluster with other files."""
     return [
         request.result.manifest
-        for task_id, change in changes.items()
+        for change in changes.values()
         for request in change.requests
         if isinstance(request, CompleteEarlier)
-        and (known := cluster.tasks.get(task_id))
-        and not (known.result and known.result.manifest == request.result.manifest)
+        and (known := cluster.tasks.get(request.task))
+        and known.result
+        and known.result.manifest != request.result.manifest
     ]

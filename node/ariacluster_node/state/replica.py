@@ -125,6 +125,7 @@ class Replica:
         self._clock = clock
         self._consensus: Consensus | None = None
         self._waiting: dict[str, asyncio.Future[tuple[Outcome, ...]]] = {}
+        self._commit_waits: set[asyncio.Timeout] = set()
         self._watchers: list[Callable[[ApplyResult | None], None]] = []
         self._commit_watchers: list[Callable[[float], None]] = []
         self.import_done = True
@@ -225,6 +226,8 @@ class Replica:
     def use_local(self, state: ClusterState) -> None:
         """Become standalone on this copy of the state."""
         self._committed, self.state = self.state, state
+        while self._commit_waits:
+            self._commit_waits.pop().reschedule(0)
         self.notify_local(None)
 
     def use_committed(self) -> None:
@@ -545,8 +548,7 @@ class Replica:
                 if fall_back and (outcomes := await self._apply_locally(proposal, unknown_outcome)) is not None:
                     return outcomes
                 try:
-                    patience = RETRY_DELAY_S if fall_back else QUORUM_TIMEOUT
-                    await self.consensus.propose(payload, timeout=left if self.has_leader else min(left, patience))
+                    await self._send(payload, left, fall_back)
                     if not waiter.done():
                         # Not `wait_for`: on a time-out it would cancel the waiter, which the next try needs.
                         await asyncio.wait({waiter}, timeout=max(RETRY_DELAY_S, deadline - self._clock.monotonic()))
@@ -572,6 +574,23 @@ class Replica:
         finally:
             self._waiting.pop(proposal.id, None)
             waiter.cancel()
+
+    async def _send(self, payload: bytes, timeout: float, fall_back: bool) -> None:
+        """Try once to commit an entry. A leader that was cut off would wait for the whole `timeout`, so `use_local` ends the
+        wait with `UnknownOutcome`."""
+        if not self.has_leader:
+            # The caller comes back after this time, and then decides whether to give up or to use the local state.
+            await self.consensus.propose(payload, timeout=min(timeout, RETRY_DELAY_S if fall_back else QUORUM_TIMEOUT))
+            return
+        try:
+            async with asyncio.timeout(None) as wait:
+                self._commit_waits.add(wait)
+                try:
+                    await self.consensus.propose(payload, timeout=timeout)
+                finally:
+                    self._commit_waits.discard(wait)
+        except TimeoutError:
+            raise _unconfirmed() from None
 
     async def _apply_locally(self, proposal: Proposal, earlier: AriaClusterError | None) -> tuple[Outcome, ...] | None:
         """Return the outcomes; None unless this node is standalone. `earlier`: how the tries with a leader have ended."""

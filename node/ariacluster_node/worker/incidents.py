@@ -66,7 +66,7 @@ class Incidents:
         if self._exit_count != self._downloader.exit_count:
             self._exit_count = self._downloader.exit_count
             self._add(Kind.NODE_ARIA2_CRASHED)
-        if not (replica.ready and replica.import_done and me in replica.state.members):
+        if not (replica.has_own_tasks and me in replica.state.members):
             return  # a node that starts has no majority and no settings yet
         self._track(self._problem(), Kind.NODE_PROBLEM, Kind.NODE_HEALTHY)
         error = self._clock.wrong_clocks(me).get(me)
@@ -75,7 +75,9 @@ class Incidents:
             Kind.NODE_CLOCK_WRONG,
             Kind.NODE_CLOCK_RIGHT,
         )
-        lost = replica.quorum_lost() if replica.status and me in replica.status.voters else ""
+        # A learner or a laptop that misses the voters has usually just left them.
+        can_tell = replica.status and me in replica.status.voters and replica.state.members[me].machine != "laptop"
+        lost = replica.quorum_lost() if can_tell else ""
         if lost and Kind.MAJORITY_LOST not in self._ongoing:
             log.warning("majority lost", reason=to_text(lost))
         self._track(lost, Kind.MAJORITY_LOST, Kind.MAJORITY_RESTORED)

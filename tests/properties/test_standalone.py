@@ -1,0 +1,80 @@
+"""Whatever a standalone node and its cluster do meanwhile, the hand-over loses neither side's work."""
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+
+from ariacluster.domain.task import TaskState
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import CompleteEarlier, Pause, Proposal, Refusal, SetQueuePosition
+from ariacluster_node.state.merge_rules import task_hash
+from ariacluster_node.state.state_machine import apply
+from tests.support.models.invariants import check
+
+from .strategies import MEMBERS, START, Author, Step, histories
+from .test_merge import apart, rows
+from .test_state_machine import through_a_snapshot
+
+ME = MEMBERS[0]
+NEEDS_CLUSTER = Refusal("no_quorum", "")
+
+
+def work_alone(state: ClusterState, steps: list[Step]) -> LocalTable:
+    table, author = LocalTable(through_a_snapshot(state), ME, {}), Author()
+    author.now = START + 10**8
+    for number, step in enumerate(steps):
+        proposal = author.write(step, table.state)
+        assert not table.apply(msgspec.structs.replace(proposal, id=f"alone-{number}"), NEEDS_CLUSTER).faults
+    return table
+
+
+def hand_over(changes: dict[str, LocalChange], cluster: ClusterState, name: str) -> None:
+    commands = [one for task, change in changes.items() for one in hand_over_commands(task, change, cluster, ME.id)]
+    assert not apply(cluster, Proposal(id=name, at=START, node=ME.id, commands=tuple(commands))).faults
+    check(cluster)
+
+
+@pytest.mark.slow
+@given(histories, histories)
+@settings(max_examples=100)
+def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own: list[Step]) -> None:
+    [cluster] = apart(common, [])
+    before = rows(cluster)
+    table = work_alone(cluster, own)
+    foreign = {task for task, row in before.items() if ME.id != row.node and row.spec.node not in (ME.id, ME.name)}
+    assert foreign.isdisjoint(table.changes)
+    pending = [table.state.tasks[task] for task in table.state.by_state[TaskState.PENDING].values()]
+    assert len(table.queue) == sum(map(table.is_own, pending))
+
+    saved = msgspec.msgpack.decode(msgspec.msgpack.encode(table.changes), type=dict[str, LocalChange])
+    restarted = LocalTable(through_a_snapshot(cluster), ME, saved)
+    assert (rows(restarted.state), restarted.state.removed_ids) == (rows(table.state), table.state.removed_ids)
+    for name in ("first", "repeated after a lost answer"):
+        hand_over(saved, cluster, name)
+        assert (rows(cluster), cluster.removed_ids) == (rows(table.state), table.state.removed_ids)
+
+
+@pytest.mark.slow
+@given(histories, histories, histories)
+@settings(max_examples=100)
+def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
+    common: list[Step], own: list[Step], theirs: list[Step]
+) -> None:
+    base, cluster = apart(common, [], theirs)
+    table, before = work_alone(base, own), rows(cluster)
+    removed = set(cluster.removed_ids)
+    hand_over(table.changes, cluster, "once")
+    after = rows(cluster)
+    assert after.keys() == (before.keys() | table.state.tasks.keys()) - removed - table.state.removed_ids.keys()
+    for task_id, row in after.items():
+        change, known = table.changes.get(task_id), before.get(task_id)
+        if change is None or change.task is None or known is None or task_hash(known) == change.base:
+            assert task_hash(row) == task_hash(change.task if change else known)
+            continue
+        requests = [type(request) for request in change.requests if not isinstance(request, SetQueuePosition)]
+        assert row.attempt >= known.attempt
+        if known.result is not None and set(requests) <= {Pause, CompleteEarlier}:
+            assert row.result == known.result
+        if requests[-1:] == [Pause]:
+            assert row.state not in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
