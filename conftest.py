@@ -44,6 +44,13 @@ def _own_runtime_folder(tmp_path_factory: pytest.TempPathFactory) -> None:
     os.environ["XDG_RUNTIME_DIR"] = str(tmp_path_factory.mktemp("runtime"))
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _always_on() -> None:
+    """Make nodes under test behave the same on a laptop, and keep them from delaying its suspends."""
+    os.environ["ARIACLUSTER_MACHINE"] = "server"
+    os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = "unix:path=/nonexistent"
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _short_garbage_collections() -> None:
     """A collection that visits the objects of all earlier tests can take over a second. Raft nodes in this process would hold

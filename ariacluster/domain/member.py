@@ -91,6 +91,11 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Whether it gave up its vote because its machine went to sleep."""
 
     @property
+    def sleeps(self) -> bool:
+        """Whether it is normal for its machine to go to sleep."""
+        return self.machine != "server"
+
+    @property
     def api_address(self) -> str:
         """`host:port` of its API."""
         return host_port(self.address, self.port)

@@ -55,6 +55,7 @@ def up(
     tags: Annotated[list[str] | None, typer.Option("--tag", help=config.help_text("tags"), metavar="KEY=VALUE")] = None,
     slots: Annotated[int | None, typer.Option(help=config.help_text("slots"))] = None,
     witness: Annotated[bool | None, typer.Option("--witness", help=config.help_text("witness"))] = None,
+    machine: Annotated[str | None, typer.Option(help=config.help_text("machine"), metavar="KIND")] = None,
     forget_after: Annotated[
         float | None, typer.Option(help=config.help_text("forget_after"), metavar="SECONDS")
     ] = None,

@@ -36,10 +36,17 @@ from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.system import lifecycle, listening_sockets, logs, webapp_process
+from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.config import Settings
-from ariacluster_node.system.machine import LocalMachine, host_name, local_address
+from ariacluster_node.system.machine import (
+    LocalMachine,
+    booted_at,
+    detect_kind,
+    has_system_battery,
+    host_name,
+    local_address,
+)
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.systemd import SystemdNotifier
@@ -74,6 +81,7 @@ class Node:
         self._open_sockets()
         await self._start_downloader()
         await self._start_peer_client()
+        await self._inspect_machine()
         self._create_services()
         await self._start_api()
         await self._start_discovery()
@@ -83,7 +91,7 @@ class Node:
 
     async def run(self) -> None:
         """Join or create a cluster and work in it until cancelled. Raise `FatalError` if the node cannot go on."""
-        services = [lifecycle.exit_if_loop_hangs, self._systemd.run, *self._wiring.node_services()]
+        services = [lifecycle.exit_if_loop_hangs, self._systemd.run, self._watch_sleep, *self._wiring.node_services()]
         async with lifecycle.background_tasks(self._run_in_clusters(), *map(lifecycle.keep_running, services)):
             # The web app stops first, so that the node still carries out what a user has just asked for.
             await (self._run_web_app(self._ui_socket) if self._ui_socket else asyncio.Event().wait())
@@ -185,6 +193,10 @@ class Node:
         await self._peer_client.start()
         self._cleanup.push_async_callback(self._peer_client.stop)
 
+    async def _inspect_machine(self) -> None:
+        self._detect_kind = partial(detect_kind, SystemClock(), has_battery=await asyncio.to_thread(has_system_battery))
+        self._booted_at = await asyncio.to_thread(booted_at)
+
     def _create_member(self) -> Member:
         """Return this node as the cluster's state describes it."""
         settings = self._settings
@@ -199,7 +211,8 @@ class Node:
             tags=settings.tags,
             version=__version__,
             witness=settings.witness,
-            machine="server" if settings.machine == "auto" else settings.machine,
+            machine=self._detect_kind() if settings.machine == "auto" else settings.machine,
+            booted_at=self._booted_at,
             command_version=COMMAND_VERSION,
             ui_port=settings.ui_port,
             folder_marker=self._storage.files.folder,
@@ -224,6 +237,7 @@ class Node:
             cluster_key=lambda: self._peer_client.key,
             create_machine=LocalMachine,
             current_address=find_address if settings.bind in ANY_ADDRESS else None,
+            current_kind=self._detect_kind if settings.machine == "auto" else None,
             # A separate resolver, so that these lookups leave room for those of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
         )
@@ -280,6 +294,16 @@ class Node:
             networks=settings.allow_network,
         )
         await lifecycle.keep_running(webapp_process.WebApp(command, listener).run)
+
+    async def _watch_sleep(self) -> None:
+        local_node = self._wiring.local_node
+
+        async def before_sleep() -> None:
+            log.info("machine goes to sleep")
+            local_node.set_suspending(True)
+            await self._wiring.voter_changes.release_vote(suspends=True)
+
+        await logind.watch_sleep(before_sleep, partial(local_node.set_suspending, False))
 
     async def _run_in_clusters(self) -> None:
         """Work in one cluster after the other: clusters can merge."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from aiohttp import web
 
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import MachineKind, Member
 from ariacluster.protocol.host_check import KnownHosts
 from ariacluster_node.api import events as events_api
 from ariacluster_node.api import files as files_api
@@ -106,6 +106,8 @@ class Adapters:
     """Takes the folder whose disk to measure. A machine measures CPU use between its calls, so each user needs its own."""
     current_address: Callable[[], Awaitable[str]] | None
     """None if the node listens on one fixed address."""
+    current_kind: Callable[[], MachineKind] | None = None
+    """None if the user has set the kind of this machine."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
     """See `LocalhostLinks`."""
 
@@ -198,6 +200,7 @@ class Wiring:
             self.discovered,
             adapters.data_folder,
             current_address=adapters.current_address,
+            current_kind=adapters.current_kind,
             invited=bool(settings.join),
         )
         self.bootstrap = Bootstrap(

@@ -161,6 +161,7 @@ class Machine:
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("ARIACLUSTER_", "PYTEST_"))}
         return {
             **kept,
+            "ARIACLUSTER_MACHINE": "server",  # the hosts would see the battery of this machine
             "HOME": str(self.files),
             "XDG_RUNTIME_DIR": str(self.files / "runtime"),
             "PYTHONPATH": f"{ROOT}:{ROOT / 'node'}:{ROOT / 'ui'}",

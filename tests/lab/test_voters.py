@@ -1,4 +1,4 @@
-"""Voters in small clusters: two nodes with one switched off, and two nodes with a witness."""
+"""Voters in small clusters: machines that sleep, stop and crash."""
 
 import asyncio
 
@@ -30,26 +30,76 @@ async def download(lab: Lab, host: Host, name: str) -> str:
     return await lab.until(node, f"{name} is downloaded", within=20)
 
 
-async def test_two_node_cluster_survives_a_graceful_stop() -> None:
-    """Either node may stop. Only a crash loses the quorum."""
+async def has_only_vote(lab: Lab, host: Host) -> None:
+    async def leads_alone() -> bool:
+        cluster = (await host.status() or {}).get("cluster", {})
+        return bool(cluster.get("voters") == 1 and (cluster["leader"] or {}).get("name") == host.name)
+
+    await lab.until(leads_alone, f"{host.name} has the only vote", within=20)
+
+
+async def accepts_changes(host: Host) -> None:
+    """Change a setting. Unlike a download, that needs the majority."""
+    attempts = (await host.get("/settings"))["max_attempts"] or 5
+    await host.request("PATCH", "/settings", {"max_attempts": attempts + 1})
+
+
+async def fall_asleep(host: Host) -> None:
+    """Go silent without an announcement, and without closing a connection."""
+    await host.pause()
+    await host.link(False)
+
+
+async def wake_up(host: Host) -> None:
+    await host.resume()
+    await host.link(True)
+
+
+async def test_nas_works_whatever_the_laptop_does() -> None:
     async with Lab(hosts=2) as lab:
-        await asyncio.gather(*(host.start("--node-timeout", "4") for host in lab.hosts))
-        await lab.alive()
+        nas, laptop = lab.hosts
+        await laptop.start("--machine", "laptop")
+        await has_only_vote(lab, laptop)
+        await nas.start()
+        await has_only_vote(lab, nas)
+
+        await fall_asleep(laptop)
+        await accepts_changes(nas)
+        assert await download(lab, nas, "while-asleep") == nas.name
+        await wake_up(laptop)
         await lab.one_cluster(within=15)
-        await voting(lab, 2)
-        for number in range(2):
-            leader = (await lab.hosts[number].status())["cluster"]["leader"]["name"]
-            going = lab.host(leader) if number == 0 else next(h for h in lab.hosts if h.name != leader)
-            staying = next(host for host in lab.hosts if host is not going)
-            assert await going.stop() == 0
-            await lab.one_cluster(within=10, members=2)
-            assert await download(lab, staying, f"without-{going.name}-{number}") == staying.name
-            status = await staying.status()
-            assert (status["cluster"]["voters"], status["cluster"]["missing"]) == (1, [])
-            await going.start("--node-timeout", "4")
-            await lab.alive()
-            await lab.one_cluster(within=15)
-            await voting(lab, 2)
+        assert await download(lab, laptop, "from-the-laptop") == nas.name
+
+        assert (await nas.stop(), await laptop.stop()) == (0, 0)
+        await nas.start()
+        await has_only_vote(lab, nas)
+        await accepts_changes(nas)
+
+
+async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> None:
+    async with Lab(hosts=3) as lab:
+        nas, desktop, visitor = lab.hosts
+        await asyncio.gather(nas.start(), desktop.start("--machine", "desktop"), visitor.start())
+        await lab.alive()
+        await voting(lab, 3)
+
+        await fall_asleep(desktop)
+        await lab.until(lambda: has_one_voter(nas), "the silence of the desktop counts as sleep", within=20)
+        assert await visitor.stop() == 0
+        await has_only_vote(lab, nas)
+        await accepts_changes(nas)
+
+        await wake_up(desktop)
+        await visitor.start()
+        await lab.alive()
+        await voting(lab, 3)
+        assert await asyncio.gather(nas.stop(), visitor.stop()) == [0, 0]
+        await has_only_vote(lab, desktop)
+        await accepts_changes(desktop)
+
+
+async def has_one_voter(host: Host) -> bool:
+    return bool((await host.status())["cluster"]["voters"] == 1)
 
 
 async def test_two_machines_and_a_witness_survive_the_loss_of_any_one() -> None:
@@ -71,3 +121,7 @@ async def test_two_machines_and_a_witness_survive_the_loss_of_any_one() -> None:
         assert "aria2c" not in (await witness.exec("ps", "-e", "-o", "comm")).output
         await one.kill()
         assert await download(lab, witness, "after") == other.name
+        assert (await other.status())["cluster"]["voters"] == 3, "a crash doesn't change the voters"
+        assert await witness.stop() == 0
+        await has_only_vote(lab, other)
+        await accepts_changes(other)

@@ -145,10 +145,9 @@ class Cluster:
                 status, body = await node.get("/nodes")
                 if status != 200 or sum(n["status"] != "offline" for n in body) != len(self.living()):
                     return False
+                wanted = voter_selection.voter_count(sum(not n["offline_reason"] for n in body))
                 status, body = await node.get("/status")
-                if status != 200 or body["cluster"]["voters"] != voter_selection.voter_count(
-                    body["cluster"]["members"]
-                ):
+                if status != 200 or body["cluster"]["voters"] != wanted:
                     return False
             return True
 

@@ -35,6 +35,7 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "tags": (["--tag", "place=attic", "--tag", "disk=ssd"], {"place": "attic", "disk": "ssd"}),
     "slots": (["--slots", "8"], 8),
     "witness": (["--witness"], True),
+    "machine": (["--machine", "laptop"], "laptop"),
     "forget_after": (["--forget-after", "3600"], 3600.0),
     "node_timeout": (["--node-timeout", "7.5"], 7.5),
     "dht": (["--no-dht"], False),

@@ -9,7 +9,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed
-from ariacluster.domain.member import Member, host_port
+from ariacluster.domain.member import MachineKind, Member, host_port
 from ariacluster_node.cluster.cluster_choice import cluster_to_join, successor_proof
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -26,7 +26,7 @@ POLL_INTERVAL_S = 1.0
 """Seconds between checks of the nodes on the LAN."""
 
 ADDRESS_INTERVAL_S = 5.0
-"""Seconds between checks of this machine's address."""
+"""Seconds between checks of this machine's address and kind."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
@@ -34,7 +34,7 @@ RETRY_DELAY_S = 0.5
 
 class LocalNode:
     """This node as a member. `membership` is None while it isn't in a cluster. `current_address` returns the machine's
-    address; None if it can't change."""
+    address, and `current_kind` its kind; None if it can't change."""
 
     def __init__(
         self,
@@ -46,6 +46,7 @@ class LocalNode:
         data_folder: DataFolder,
         *,
         current_address: Callable[[], Awaitable[str]] | None = None,
+        current_kind: Callable[[], MachineKind] | None = None,
         invited: bool = False,
     ) -> None:
         self.member = member
@@ -60,6 +61,9 @@ class LocalNode:
         self._data_folder = data_folder
         self._save_lock = asyncio.Lock()
         self._current_address = current_address
+        self._current_kind = current_kind
+        self._is_suspending = False
+        self._record_changed = WakeEvent()
         self._invited = invited
         self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (state or LAN)
         self._registered = False
@@ -121,7 +125,7 @@ class LocalNode:
         if members[me].vote_released:
             return True
         # A machine that sleeps may be gone long before it counts as lost.
-        others = [one for one in members.values() if one.id != me and one.machine == "server"]
+        others = [one for one in members.values() if one.id != me and not one.sleeps]
         available = 1 + sum(not (one.lost_since or one.vote_released) for one in others)
         return status.voters != (me,) and len(status.voters) < 3 <= available
 
@@ -254,12 +258,12 @@ class LocalNode:
         self._replica.consensus.on_change(self._wake)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_cluster())
-            if self._current_address is not None:
-                group.create_task(self._watch_address(self._current_address))
+            group.create_task(self._keep_registered())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         if applied is None or applied.members_changed:
             self._wake()
+            self._record_changed()
 
     async def _watch_cluster(self) -> None:
         while True:
@@ -330,20 +334,32 @@ class LocalNode:
                 self._unsaved_reason = error.detail
                 log.warning("peer addresses not saved", reason=error.detail)
 
-    async def _watch_address(self, current_address: Callable[[], Awaitable[str]]) -> None:
-        """Publish a new address of this machine: DHCP can change it at any time."""
+    def set_suspending(self, is_suspending: bool) -> None:
+        """Set whether the machine is going to sleep. Afterwards, this node registers again, and so gets its vote back."""
+        self._is_suspending = is_suspending
+        self._record_changed()
+
+    async def _keep_registered(self) -> None:
+        """Register again whenever the cluster's record of this node is outdated."""
+        last_reason = ""
         while True:
-            await asyncio.sleep(until_next(ADDRESS_INTERVAL_S))
-            address = await current_address()
-            if address != self.member.address:
-                log.info("address changed", before=self.member.address, now=address)
-                port = int(self.member.raft_address.rpartition(":")[2])
-                self.member = msgspec.structs.replace(
-                    self.member, address=address, raft_address=host_port(address, port)
-                )
-                self._wake()
-            if self._registered and not self._was_removed and not self._is_registered():
-                try:
+            await self._record_changed.wait(RETRY_DELAY_S if last_reason else until_next(ADDRESS_INTERVAL_S))
+            await self._observe_machine()
+            is_member = self._registered and self.member.id in self._replica.state.members
+            try:
+                if is_member and not self._is_suspending and not self._is_registered():
                     await self._replica.change(Register(self.member))
-                except AriaClusterError as error:
-                    log.info("new address not registered", reason=error.detail)
+                last_reason = ""
+            except AriaClusterError as error:
+                last_reason = self._log_once(last_reason, error.detail)
+
+    async def _observe_machine(self) -> None:
+        """Update `member`: DHCP can change the address at any time, and a desktop seems to be a server until it sleeps."""
+        if self._current_kind is not None and (kind := self._current_kind()) != self.member.machine:
+            log.info("kind of machine changed", before=self.member.machine, now=kind)
+            self.member = msgspec.structs.replace(self.member, machine=kind)
+        if self._current_address is not None and (address := await self._current_address()) != self.member.address:
+            log.info("address changed", before=self.member.address, now=address)
+            port = int(self.member.raft_address.rpartition(":")[2])
+            self.member = msgspec.structs.replace(self.member, address=address, raft_address=host_port(address, port))
+            self._wake()

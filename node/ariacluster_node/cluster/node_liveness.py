@@ -125,14 +125,17 @@ class NodeStatuses:
         report, at = self._reports.get(node, (None, None))
         silent = None if at is None else now - at
         online = silent is not None and silent < OFFLINE_AFTER_S
+        member = self._replica.state.members[node]
+        if member.vote_released and node != self._replica.node_id:
+            online = False  # it would take new tasks into its sleep
         vanished = False
         if self._leading_since is not None:
             reported = self._reported_at.get(node, float("-inf")) >= self._leading_since
             online = online and (node == self._replica.node_id or (reported and node not in self._disconnected))
-            vanished = reported and not online and report is not None and not report.stopping
+            is_expected = member.sleeps or member.vote_released or report is None or report.stopping
+            vanished = reported and not online and not is_expected
             led = now - self._leading_since
             silent = led if silent is None else min(silent, led)
-        member = self._replica.state.members[node]
         return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)
 
 
@@ -192,7 +195,8 @@ def find_lost_members(
 ) -> list[Command]:
     """Return the commands that mark members as lost or back, or remove them. `now` in ms, the timeouts in seconds.
 
-    At most one member is removed at a time, and only if a majority of the remaining voters is online.
+    At most one member is removed at a time, and only if a majority of the remaining voters is online. A node that is
+    asleep stays: it would have to be restarted to join again.
     """
     views = list(nodes)
     commands: list[Command] = []
@@ -207,7 +211,8 @@ def find_lost_members(
         node, since = view.member.id, view.member.lost_since
         seen_offline = (view.silent_for or 0.0) >= min(forget_after, MIN_OFFLINE_S)
         is_overdue = since and seen_offline and now - since > forget_after * 1000
-        if is_overdue and node in offline and _keeps_majority(node, voters, offline):
+        is_asleep = view.member.suspended if view.member.vote_released else view.member.sleeps
+        if is_overdue and not is_asleep and node in offline and _keeps_majority(node, voters, offline):
             return [*commands, Unregister(node)]
     return commands
 

@@ -94,7 +94,7 @@ def voter_count(nodes: int) -> int:
 def keeps_vote_over_restart(me: str, members: Collection[Member], voters: Collection[str]) -> bool:
     """Return whether this is the always-on node of a cluster of two and has the only vote. The other machine could take the
     vote into its sleep."""
-    return len(members) == 2 and list(voters) == [me] == [one.id for one in members if one.machine == "server"]
+    return len(members) == 2 and list(voters) == [me] == [one.id for one in members if not one.sleeps]
 
 
 def next_voter_change(leader: str, peers: Iterable[PeerStatus]) -> VoterChange | None:

@@ -384,8 +384,17 @@ class _Decision:
 
     def _move_task(self, task: Task, here: Candidate, others: Iterable[Candidate]) -> Move | None:
         why = message("placement.waited", node=here.view.member.name)
-        helpful = (c for c in others if self._is_faster(c, here, task))
+        helpful = (c for c in others if self._is_faster(c, here, task) and not self._gives_way(c, task))
         return next((move for c in helpful for move in self._move(task, why, [c], idle=True)), None)
+
+    def _gives_way(self, c: Candidate, task: Task) -> bool:
+        """Return whether this machine sleeps, and one that is always on has a free slot and suits the task as well."""
+        if not c.sleeps:
+            return False
+        origins = origins_of(task.spec)
+        free = (one for one in self._nodes.values() if one.has_free_slot and not one.sleeps)
+        choice = choose(task, (one for one in free if self._access(one.id, origins) is Access.FREE))
+        return choice is not None and penalties(task, self._nodes[choice.node]) <= penalties(task, c)
 
     def _is_faster(self, c: Candidate, here: Candidate, task: Task) -> bool:
         """Return whether the move makes this task finish sooner, or all tasks without delaying this one. If sizes are

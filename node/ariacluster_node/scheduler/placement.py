@@ -82,6 +82,11 @@ class Candidate(NamedTuple):
         return _completions_within(self.view, seconds)
 
     @property
+    def sleeps(self) -> bool:
+        """Whether its machine sleeps, and the files on it are out of reach then."""
+        return self.view.member.sleeps
+
+    @property
     def problem(self) -> str:
         """The node's own description of what keeps it from working, or empty."""
         return self.view.report.problem if self.view.report and self.view.online else ""
@@ -229,9 +234,9 @@ def penalties(task: Task, c: Candidate) -> tuple[int, int]:
 
 
 def _rank(task: Task, c: Candidate, strategy: Strategy) -> tuple[object, ...]:
-    """Sort key, lower is better: penalties, a free slot, partial data on the node, then the strategy; ties go to the
-    node with much more free disk space."""
-    first = (*penalties(task, c), c.is_full)
+    """Sort key, lower is better: penalties, a free slot, a machine that is always on, partial data on the node, then the
+    strategy; ties go to the node with much more free disk space."""
+    first = (*penalties(task, c), c.is_full, c.sleeps)
     match strategy:
         case Strategy.ROUND_ROBIN:
             return (*first, c.last_assignment, c.id)

@@ -1,8 +1,10 @@
-"""Load, disk space, name and address of this machine."""
+"""Load, disk space, name, address and kind of this machine."""
 
 import asyncio
+import contextlib
 import ipaddress
 import socket
+import sys
 import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -10,6 +12,9 @@ from typing import Protocol
 
 import msgspec
 import psutil
+
+from ariacluster.domain.member import MachineKind
+from ariacluster_node.system.clock import MachineClock
 
 
 class SystemStats(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +39,11 @@ _REMOTE_IPV6 = ("2001:db8::1", 9)
 
 _INTERFACES = Path("/sys/class/net")
 """Shows which interfaces are physical and which are virtual (bridges, tunnels)."""
+
+_POWER_SUPPLIES = Path("/sys/class/power_supply")
+
+MIN_SLEEP_MS = 2000
+"""Time in suspension from which a machine counts as one that sleeps. Less may be a virtual machine that was migrated."""
 
 
 class LocalMachine:
@@ -120,3 +130,35 @@ def _interface_addresses(families: Sequence[int]) -> Iterator[tuple[int, int, st
 def host_name() -> str:
     """The machine's name without its domain; the default name of its node."""
     return socket.gethostname().split(".")[0] or "node"
+
+
+def detect_kind(clock: MachineClock, *, has_battery: bool) -> MachineKind:
+    """Return what this machine has shown itself to be since it was started."""
+    if has_battery:
+        return "laptop"
+    # Only the boot clock runs during a suspend. It is read first, so that a delay can't look like one.
+    return "desktop" if clock.boot_time() - 1000 * clock.monotonic() >= MIN_SLEEP_MS else "server"
+
+
+def has_system_battery(power_supplies: Path = _POWER_SUPPLIES) -> bool:
+    """Return whether the machine has a battery of its own. Blocking.
+
+    Linux gives a UPS another type, and the battery of a mouse the scope `Device`. psutil doesn't look at either.
+    """
+    if sys.platform != "linux":
+        return psutil.sensors_battery() is not None
+
+    def read(supply: Path, name: str) -> str:
+        with contextlib.suppress(OSError):
+            return (supply / name).read_text().strip()
+        return ""
+
+    return any(
+        read(supply, "type") == "Battery" and read(supply, "scope") != "Device" and read(supply, "present") != "0"
+        for supply in power_supplies.glob("*")
+    )
+
+
+def booted_at() -> int:
+    """Return when the machine was started, in ms since the epoch. All its nodes get the same time. Blocking."""
+    return round(psutil.boot_time()) * 1000

@@ -59,7 +59,7 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 
 class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     """A member with its latest report. `silent_for`: seconds since the last message, None if there was none.
-    `vanished`: it reported to this leader and then disappeared without shutting down."""
+    `vanished`: it reported to this leader and then disappeared without shutting down or going to sleep."""
 
     member: Member
     report: StatusReport | None

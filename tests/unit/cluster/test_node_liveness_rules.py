@@ -2,7 +2,9 @@
 
 import itertools
 from collections.abc import Iterable
+from typing import Any
 
+import msgspec
 import pytest
 
 from ariacluster.domain.member import Member
@@ -90,3 +92,17 @@ def test_clock_jump_removes_no_member(jump: int) -> None:
     assert decisions([A, B, view("c", 30)], now=now) == "away c 30", "counted from the silence, not from the clock"
     assert decisions([A, B, view("c", missed=9)], now=now) == "back c"
     assert decisions([A, B, view("c", 30, missed=30)], now=now) == ""
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"machine": "laptop"}, ""),
+        ({"vote_released": True, "suspended": True}, ""),
+        ({"machine": "laptop", "vote_released": True}, "forget x"),
+    ],
+)
+def test_node_that_is_asleep_is_never_removed(fields: dict[str, Any], expected: str) -> None:
+    away = view("x", FORGET, missed=FORGET + 1)
+    away = msgspec.structs.replace(away, member=msgspec.structs.replace(away.member, **fields))
+    assert decisions([A, away], voters="a") == expected

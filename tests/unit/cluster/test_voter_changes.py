@@ -340,3 +340,30 @@ async def test_failed_release_raises_nothing() -> None:
         site.consensus.full = True
         await asyncio.wait_for(site.nodes["n"].voter_changes.release_vote(), 5)
         assert voting(site) == "mno"
+
+
+async def test_woken_node_registers_with_its_new_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with voters("mon") as site:
+        leader, sleeper = site.nodes["m"], site.nodes["n"]
+        site.report_from("n")
+        await sleeper.local_node.register()
+        async with background_tasks(sleeper.local_node.run()):
+            sleeper.local_node.set_suspending(True)
+            await sleeper.voter_changes.release_vote(suspends=True)
+            await until(lambda: voting(site) == "m")
+            assert not leader.node_status.view(sleeper.me.id).online, "it gets no more tasks"
+            monkeypatch.setattr(sleeper.local_node, "_current_kind", lambda: "desktop")
+            sleeper.local_node.set_suspending(False)
+            await until(lambda: voting(site) == "mno", within_s=1)
+        assert leader.replica.state.members[sleeper.me.id].machine == "desktop"
+
+
+@pytest.mark.parametrize(("machine", "crashed"), [("server", True), ("laptop", False)])
+async def test_silence_of_a_machine_that_sleeps_is_no_crash(machine: MachineKind, crashed: bool) -> None:
+    site = FakeSite()
+    leader, other = await site.up("mn")
+    await runs_on(site, other, machine)
+    leader.node_status.set_leading(True)
+    site.report_from("n")
+    site.clock.advance(60)
+    assert leader.node_status.view(other.me.id).vanished == crashed

@@ -392,6 +392,28 @@ def test_balancing_respects_task_preferences() -> None:
     assert len(moves(balance(queued_on_ann(*[likes] * 4), [view(ANN), view(better)]))) == 2
 
 
+LAPTOP = msgspec.structs.replace(BOB, machine="laptop", tags={"gpu": "yes"})
+
+
+@pytest.mark.parametrize("strategy", Strategy)
+def test_machine_that_sleeps_gets_tasks_once_the_others_are_full(strategy: Strategy) -> None:
+    made = state_with(*[PLAIN] * 7)
+    commit(made, UpdateSettings(ClusterSettings(strategy=strategy)))
+    given = decide(made, [view(ANN, peak_speed=1), view(LAPTOP, peak_speed=GB)], 1, node_timeout=20)
+    assert "".join(one.node for one in given if isinstance(one, Assign)) == "aabbaab"
+
+
+@pytest.mark.parametrize("wish", [{"node": "bob"}, {"tags": LAPTOP.tags}, {"prefer_tags": LAPTOP.tags}])
+def test_machine_that_sleeps_gets_the_tasks_that_ask_for_it(wish: dict[str, Any]) -> None:
+    [given] = settle(state_with(TaskSpec(urls=PLAIN.urls, **wish)), [view(ANN), view(LAPTOP)])
+    assert isinstance(given, Assign) and given.node == "b"
+
+
+def test_waiting_tasks_move_to_a_machine_that_sleeps_last() -> None:
+    moved = moves(balance(queued_on_ann(*[PLAIN] * 5), [view(ANN), view(LAPTOP), view(CAT)]))
+    assert [node for _, node in moved] == ["c", "c", "b"]
+
+
 def test_task_with_data_is_not_balanced() -> None:
     made = at_work("t0", "t1", "t2", "t3")
     commit(made, *(Fail(f"t{n}", 1, FailureKind.ORIGIN, 1, "Gone.", 0.5) for n in range(4)))

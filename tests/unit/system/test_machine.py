@@ -9,7 +9,15 @@ import psutil
 import pytest
 
 from ariacluster_node.system import machine as module
-from ariacluster_node.system.machine import LocalMachine, Machine, host_name, local_address
+from ariacluster_node.system.machine import (
+    LocalMachine,
+    Machine,
+    detect_kind,
+    has_system_battery,
+    host_name,
+    local_address,
+)
+from tests.support.fakes.clock import FakeClock
 from tests.support.fakes.machine import FakeMachine
 
 
@@ -139,3 +147,30 @@ def test_ipv6_route_is_used_without_an_ipv4_route(monkeypatch: pytest.MonkeyPatc
 def test_node_is_named_after_its_host(monkeypatch: pytest.MonkeyPatch, name: str, expected: str) -> None:
     monkeypatch.setattr(socket, "gethostname", lambda: name)
     assert host_name() == expected
+
+
+@pytest.mark.parametrize(
+    ("supply", "found"),
+    [
+        ({"type": "Battery", "present": "1"}, True),
+        ({"type": "Battery", "scope": "System"}, True),
+        ({"type": "Battery", "present": "0"}, False),
+        ({"type": "Battery", "scope": "Device"}, False),
+        ({"type": "UPS"}, False),
+        ({"type": "Mains"}, False),
+    ],
+)
+def test_only_the_machines_own_battery_counts(tmp_path: Path, supply: dict[str, str], found: bool) -> None:
+    assert not has_system_battery(tmp_path / "missing")
+    (tmp_path / "one").mkdir()
+    for name, value in supply.items():
+        (tmp_path / "one" / name).write_text(f"{value}\n")
+    assert has_system_battery(tmp_path) == found
+
+
+def test_kind_follows_battery_and_suspends(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = FakeClock()
+    assert (detect_kind(clock, has_battery=False), detect_kind(clock, has_battery=True)) == ("server", "laptop")
+    after_sleep = clock.boot_time() + 60_000
+    monkeypatch.setattr(clock, "boot_time", lambda: after_sleep)
+    assert (detect_kind(clock, has_battery=False), detect_kind(clock, has_battery=True)) == ("desktop", "laptop")
