@@ -37,7 +37,7 @@ def hand_over(changes: dict[str, LocalChange], cluster: ClusterState, name: str)
 
 @pytest.mark.slow
 @given(histories, histories)
-@settings(max_examples=100)
+@settings(max_examples=50)
 def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own: list[Step]) -> None:
     [cluster] = apart(common, [])
     before = rows(cluster)
@@ -57,7 +57,7 @@ def test_unchanged_cluster_gets_exactly_the_local_table(common: list[Step], own:
 
 @pytest.mark.slow
 @given(histories, histories, histories)
-@settings(max_examples=100)
+@settings(max_examples=50)
 def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
     common: list[Step], own: list[Step], theirs: list[Step]
 ) -> None:

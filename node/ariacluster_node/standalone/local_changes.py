@@ -175,14 +175,15 @@ def _with_progress(known: Task, own: Task, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
     if known.result is not None or known.state is TaskState.CANCELED:
         return known
-    if own.result is not None or known.assigned_to in (None, me):
+    runs_elsewhere = known.assigned_to not in (None, me)
+    if own.attempt > known.attempt and (own.result is not None or not runs_elsewhere):
         # The cluster accepts files only of attempts that it knows, and must not use their numbers again.
-        known = replace(known, attempt=max(known.attempt, own.attempt))
+        known = replace(known, attempt=own.attempt, node=known.assigned_to or me)
     if own.data_node != me or me in (known.data_node, *known.spare_nodes):
         return known
-    if known.data_node is None and known.assigned_to in (None, me):
+    if known.data_node is None and not runs_elsewhere:
         return replace(known, data_node=me)
-    return replace(known, spare_nodes=(*known.spare_nodes, me))
+    return known if known.assigned_to == me else replace(known, spare_nodes=(*known.spare_nodes, me))
 
 
 def superseded_manifests(changes: Mapping[str, LocalChange], cluster: ClusterState) -> list[str]:
