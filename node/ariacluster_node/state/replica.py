@@ -52,6 +52,9 @@ log = structlog.get_logger()
 PROPOSE_TIMEOUT = 8.0
 """Time limit for a commit in seconds: longer than an election, shorter than clients wait."""
 
+FALLBACK_TIMEOUT = 12.0
+"""Further seconds for which a write waits until this node is standalone. Copying a large state takes several."""
+
 SYNC_TIMEOUT = 5.0
 """Time limit for a linearizable read in seconds: longer than an election."""
 
@@ -246,8 +249,12 @@ class Replica:
         lost = self.quorum_lost()
         return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
 
-    async def _wait_for_switch(self, deadline: float) -> None:
-        while self.is_switching and self._clock.monotonic() < deadline:  # noqa: ASYNC110
+    def _time_left(self, deadline: float, fall_back: bool) -> float:
+        is_due = fall_back and self.status is not None and not self.has_leader
+        return deadline - self._clock.monotonic() + (FALLBACK_TIMEOUT if is_due else 0)
+
+    async def _wait_for_switch(self, deadline: float, *, fall_back: bool = False) -> None:
+        while self.is_switching and self._time_left(deadline, fall_back) > 0:  # noqa: ASYNC110
             await asyncio.sleep(RETRY_DELAY_S / 5)
 
     # -- for the services -----------------------------------------------------------------------------------------
@@ -374,13 +381,13 @@ class Replica:
     async def _sync_or_fall_back(self, timeout: float) -> None:
         deadline = self._clock.monotonic() + timeout
         while True:
-            await self._wait_for_switch(deadline)
+            await self._wait_for_switch(deadline, fall_back=True)
             try:
                 if not self.standalone:
                     await self.sync_for_write(timeout=QUORUM_TIMEOUT)
                 return
             except (NoLeader, NotReady):
-                if self._clock.monotonic() >= deadline:
+                if self._time_left(deadline, fall_back=True) <= 0:
                     raise
             await asyncio.sleep(RETRY_DELAY_S)
 
@@ -544,7 +551,7 @@ class Replica:
         unknown_outcome: AriaClusterError | None = None
         delay = 0.0  # the first retry follows the loss of a leader, and waits for the next one anyway
         try:
-            while (left := deadline - self._clock.monotonic()) > 0:
+            while (left := self._time_left(deadline, fall_back)) > 0:
                 if fall_back and (outcomes := await self._apply_locally(proposal, unknown_outcome)) is not None:
                     return outcomes
                 try:
