@@ -141,7 +141,7 @@ def cluster_details(cluster: ClusterResource, width: int) -> list[Text]:
     ]
     facts = [
         ("id", Text(plain(cluster.id))),
-        ("mode", Text(plain(cluster.mode))),
+        ("mode", Text("private (away from home)" if cluster.private else plain(cluster.mode))),
         ("members", Text(str(cluster.members))),
         ("voters", Text(str(cluster.voters))),
         ("leader", Text(f"{LEADER} {plain(cluster.leader.name)}" if cluster.leader else "none right now")),
@@ -161,8 +161,9 @@ def cluster_problem_lines(status: StatusResource, nodes: Sequence[NodeResource],
     """Return the problems of the cluster, and those of nodes that they don't mention yet."""
     unmentioned = [node for node in nodes if not any(node.problem in problem for problem in status.problems)]
     lines = node_problem_lines(unmentioned, width)
+    is_calm = status.cluster.works_alone or status.cluster.private
     for position, problem in enumerate(status.problems):
-        mark, style = ("· ", "") if position == 0 and status.cluster.works_alone else ("! ", "yellow")
+        mark, style = ("· ", "") if position == 0 and is_calm else ("! ", "yellow")
         lines.extend(indent_wrapped(Text(mark, style=f"bold {style}"), Text(plain(problem), style=style), width))
     return lines
 
@@ -197,6 +198,8 @@ def mode_lines(status: StatusResource, width: int) -> list[Text]:
     """Return who can use the cluster."""
     is_open = status.cluster.mode == "open"
     text = "open: anyone on this network can use and join this cluster" if is_open else plain(status.cluster.mode)
+    if status.cluster.private:
+        text = "private: only this machine and the members can use this node"
     return flow([Text(text, style="dim")], width, indent=2)
 
 

@@ -16,6 +16,7 @@ from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
     DrainRequest,
+    HomeRequest,
     ImportRequest,
     MergeRequest,
     MoveRequest,
@@ -195,6 +196,10 @@ class NodeClient:
     async def recover(self, confirm: str) -> ClusterResource:
         """Start a new cluster from the data of this node; `confirm` comes from `recovery`."""
         return await self._change_cluster(routes.CLUSTER_RECOVER, RecoverRequest(confirm=confirm))
+
+    async def set_home(self, home: bool = True) -> ClusterResource:
+        """Tell a laptop whether the network that it is on is home. Raises `Forbidden` unless it is this machine."""
+        return await self._transport.send("POST", routes.CLUSTER_HOME, HomeRequest(home=home), ClusterResource)
 
     async def _change_cluster(self, path: str, body: MergeRequest | RecoverRequest) -> ClusterResource:
         return await self._transport.send("POST", path, body, ClusterResource, idempotent=False)

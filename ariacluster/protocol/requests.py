@@ -198,6 +198,12 @@ class SettingsPatch(_Settings):  # type: ignore[misc]
     the limit of a server."""
 
 
+class HomeRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """`home`: whether a laptop serves everybody on the network that it is on now."""
+
+    home: bool = True
+
+
 class RecoverRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """`confirm`: id of the cluster that is abandoned."""
 

@@ -444,7 +444,8 @@ class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster as the responding node sees it. `mode`: `open`. `missing`: voters that it cannot reach. `others`:
     other clusters of the same name. `standalone`: it has had no leader for a few seconds, so it accepts and runs downloads
-    by itself. `unsynced_tasks`: tasks that it has added, changed or removed since, which the cluster doesn't know yet."""
+    by itself. `unsynced_tasks`: tasks that it has added, changed or removed since, which the cluster doesn't know yet.
+    `private`: it is a laptop away from home, and serves only its own machine and the members."""
 
     id: str
     name: str
@@ -458,6 +459,7 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     others: list[OtherClusterResource] = []
     standalone: bool = False
     unsynced_tasks: int = 0
+    private: bool = False
 
     @property
     def works_alone(self) -> bool:

@@ -37,6 +37,7 @@ from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
+from ariacluster_node.system.attached_networks import attached_networks, in_container
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import (
@@ -194,6 +195,8 @@ class Node:
         self._cleanup.push_async_callback(self._peer_client.stop)
 
     async def _inspect_machine(self) -> None:
+        # A container sees the battery of its host, but not its network, and gets a new router with every restart.
+        self._may_be_private = not (listens_on_loopback(self._api_sockets[0]) or await asyncio.to_thread(in_container))
         self._detect_kind = partial(detect_kind, SystemClock(), has_battery=await asyncio.to_thread(has_system_battery))
         self._booted_at = await asyncio.to_thread(booted_at)
 
@@ -223,6 +226,7 @@ class Node:
     def _create_services(self) -> None:
         settings = self._settings
         find_address = partial(asyncio.to_thread, local_address, settings.bind)
+        discovery = ZeroconfDiscovery(settings.bind, lambda: self._wiring.home_networks.is_private())
         adapters = Adapters(
             clock=self._clock,
             downloader=self._downloader,
@@ -231,7 +235,7 @@ class Node:
             data_folder=self._data_folder,
             peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
-            discovery=ZeroconfDiscovery(settings.bind) if settings.mdns else None,
+            discovery=discovery if settings.mdns else None,
             origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._peer_client.key,
@@ -240,6 +244,7 @@ class Node:
             current_kind=self._detect_kind if settings.machine == "auto" else None,
             # A separate resolver, so that these lookups leave room for those of downloads.
             lookup=None if self._network.proxies else Resolver().addresses,
+            attached_networks=attached_networks if self._may_be_private else None,
         )
         self._wiring = Wiring(
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
@@ -251,7 +256,9 @@ class Node:
         if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         app = self._wiring.create_app(self._create_guard())
-        await self._cleanup.enter_async_context(client_limits.running_server(app, *self._api_sockets))
+        await self._wiring.home_networks.is_private()  # before this node talks to anybody
+        server = await self._cleanup.enter_async_context(client_limits.running_server(app, *self._api_sockets))
+        self._wiring.home_networks.on_private = server.close_remote
         self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
 
     def _create_guard(self) -> RequestGuard:

@@ -32,6 +32,7 @@ from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
+from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
@@ -59,6 +60,7 @@ from ariacluster_node.state.task_errors import TaskErrors
 from ariacluster_node.storage.interface import DownloadStorage
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.storage.uploaded_documents import DocumentFolder
+from ariacluster_node.system.attached_networks import AttachedNetwork
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.node_info import Membership
@@ -110,6 +112,8 @@ class Adapters:
     """None if the user has set the kind of this machine."""
     lookup: Callable[[str], Awaitable[list[str]]] | None = None
     """See `LocalhostLinks`."""
+    attached_networks: Callable[[], list[AttachedNetwork]] | None = None
+    """See `HomeNetworks`."""
 
 
 class Wiring:
@@ -136,7 +140,7 @@ class Wiring:
     def node_services(self) -> list[Service]:
         """List the background services that run as long as the node does."""
         incidents = Incidents(self.replica, self.worker, self.adapters.downloader, self.adapters.clock)
-        return [self.event_hub.run, self.counters.run, incidents.run]
+        return [self.event_hub.run, self.counters.run, incidents.run, self.home_networks.run]
 
     def cluster_services(self) -> list[Service]:
         """List the background services that run while the node is in a cluster. They start again in the next one."""
@@ -202,6 +206,15 @@ class Wiring:
             current_address=adapters.current_address,
             current_kind=adapters.current_kind,
             invited=bool(settings.join),
+        )
+        self.home_networks = HomeNetworks(
+            self.local_node,
+            replica,
+            self.discovered,
+            adapters.peer_client,
+            adapters.data_folder,
+            clock,
+            adapters.attached_networks,
         )
         self.bootstrap = Bootstrap(
             self.local_node,
@@ -280,6 +293,8 @@ class Wiring:
             local_node,
             self.cluster_merge,
             self.discovered,
+            self.home_networks,
+            self.bootstrap,
             clock,
             self.copy_scheduler.problems,
         )
@@ -292,6 +307,7 @@ class Wiring:
             replica=replica,
             local_node=local_node,
             cluster_merge=self.cluster_merge,
+            home_networks=self.home_networks,
             heartbeats=self.heartbeats,
             settings=SettingsService(replica, self.credentials),
             usage=self.usage,

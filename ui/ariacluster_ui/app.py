@@ -225,7 +225,7 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     assets.register()
     file_proxy.add_routes(store)
     app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
-    app.add_middleware(SecurityMiddleware, policy=policy)
+    app.add_middleware(SecurityMiddleware, policy=policy, is_private=store.is_private)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
     app.on_startup(webapp.start)
     app.on_shutdown(webapp.stop)
@@ -247,7 +247,7 @@ def serve(
     if idle_timeout_s is not None:
         app.on_startup(functools.partial(stop_when_idle, idle_timeout_s))
     # ui.run only takes an address and would listen on IPv4 or IPv6, not on both.
-    Server.run = functools.partialmethod(_run_server, Server.run, listener)  # type: ignore[assignment,method-assign]
+    Server.run = functools.partialmethod(_run_server, Server.run, listener, store)  # type: ignore[assignment,method-assign]
     gc.freeze()
     host, port = listener.getsockname()[:2]
     ui.run(
@@ -273,8 +273,10 @@ def serve(
         sys.exit(1)
 
 
-def _run_server(server: Any, run: Callable[..., None], listener: socket.socket, sockets: Any = None) -> None:
-    quotas.limit_connections(server.config)
+def _run_server(
+    server: Any, run: Callable[..., None], listener: socket.socket, store: Store, sockets: Any = None
+) -> None:
+    store.on_private = quotas.limit_connections(server.config)
     quotas.limit_incoming_events(core.sio)
     quotas.limit_unsent_bytes(core.sio)
     run(server, sockets=[listener])

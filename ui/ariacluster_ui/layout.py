@@ -9,9 +9,10 @@ from typing import Any
 from msgspec.structs import replace
 from nicegui import background_tasks
 
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Forbidden
 from ariacluster.domain.settings import SlowMode
 from ariacluster.domain.speed_limit import is_slow
+from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import week_minute
 from ariacluster_ui.components import AppFrame, PageHeader
@@ -53,6 +54,7 @@ class Layout:
             background_tasks.create(self.watch_tasks(()), name="stop watching")
         header = PageHeader(title=title, topics=sorted(topics), showSpeed=speed, back=back, backText=back_text)
         header.on("add", lambda _: self.on_add())
+        header.on("home", self._make_network_home)
         return header
 
     def send(self, message: dict[str, Any]) -> None:
@@ -98,6 +100,17 @@ class Layout:
             scheduled = is_slow(replace(settings, slow_mode=SlowMode.AUTO), minute)
             mode = SlowMode.AUTO if wanted == scheduled else SlowMode.ON if wanted else SlowMode.OFF
             await self.store.client.update_settings(SettingsPatch(slow_mode=mode.value))
+
+    async def _make_network_home(self, _: object) -> None:
+        """The node takes every visitor for this machine, so the web app has to check that itself."""
+        with self.showing_errors():
+            if not is_this_machine(self.tab.visitor):
+                raise Forbidden("home.owner_only")
+            await self.store.client.set_home()
+            self.toast(t("problem.home_done"), tone="ok", undo=self._forget_network)
+
+    async def _forget_network(self) -> None:
+        await self.store.client.set_home(False)
 
     async def _run_undo(self, event: Any) -> None:
         undo = self._undo_actions.pop(str(event.args), None)

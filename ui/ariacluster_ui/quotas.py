@@ -4,7 +4,7 @@ import asyncio
 import re
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -13,6 +13,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.protocols.websockets.wsproto_impl import WSProtocol
 
 from ariacluster.domain.errors import Overloaded
+from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.quotas import Quota, client_of, oldest_of_greediest
 
 
@@ -165,14 +166,20 @@ class _WebSocket(WSProtocol):
             super().handle_ping(event)
 
 
-def limit_connections(config: uvicorn.Config) -> None:
-    """Limit the number of connections, and the memory that each can take."""
+def limit_connections(config: uvicorn.Config) -> Callable[[], None]:
+    """Limit the number of connections, and the memory that each can take. Return a function that closes the connections of
+    other machines."""
     quota = Quota(CONNECTIONS.per_visitor)
     addresses: dict[asyncio.Transport, str] = {}
 
     def close(transport: asyncio.Transport) -> None:
         quota.release(addresses.pop(transport))
         transport.abort()
+
+    def close_remote() -> None:
+        remote = {address for address in set(addresses.values()) if not is_this_machine(address)}
+        for transport in [transport for transport, address in addresses.items() if address in remote]:
+            close(transport)
 
     class Counted(asyncio.Protocol):
         def connection_made(self, transport: Any) -> None:
@@ -195,3 +202,4 @@ def limit_connections(config: uvicorn.Config) -> None:
     config.ws = type("WebSocket", (Counted, _WebSocket), {})
     config.ws_max_size = MAX_MESSAGE_BYTES
     config.ws_per_message_deflate = False  # wsproto would expand a message before its size is checked
+    return close_remote

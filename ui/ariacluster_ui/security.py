@@ -4,7 +4,7 @@ NiceGUI has none. Without them, any website that is open in a browser on the LAN
 hijacking, DNS rebinding). A login for locked clusters belongs in `AccessPolicy.rejection`, which sees every request.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from urllib.parse import parse_qs
 
 import structlog
@@ -16,7 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.file_names import MAX_NAME_BYTES
 from ariacluster.protocol import host_check
-from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.allowed_networks import Admission, is_this_machine
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t, translate
@@ -74,9 +74,11 @@ class AccessPolicy:
 
 
 class SecurityMiddleware:
-    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas."""
+    """Apply an `AccessPolicy` to HTTP and WebSocket requests, add the security headers, and enforce quotas.
+    While `is_private` returns true, only this machine is served."""
 
-    def __init__(self, app: ASGIApp, policy: AccessPolicy) -> None:
+    def __init__(self, app: ASGIApp, policy: AccessPolicy, is_private: Callable[[], Awaitable[bool]]) -> None:
+        self._is_private = is_private
         self._app = app
         self._policy = policy
 
@@ -91,6 +93,8 @@ class SecurityMiddleware:
             rejection = t("security.duplicate_header")
         if client := scope.get("client"):
             rejection = self._policy.address_rejection(client[0]) or rejection
+            if not is_this_machine(client[0]) and await self._is_private():
+                rejection = t("security.private")
             quotas.visitor.set(client[0])
         if rejection is not None:
             await _refuse(scope, receive, send, rejection, 403)

@@ -31,6 +31,7 @@ def add_to(app: typer.Typer) -> None:
     join_examples = ["ariacluster cluster join nas", "ariacluster cluster join 10.0.0.7:8000 --yes"]
     command(clusters, "join", examples=join_examples)(join)
     command(clusters, "recover", examples=["ariacluster cluster recover"])(recover)
+    command(clusters, "home", examples=["ariacluster cluster home", "ariacluster cluster home --forget"])(home)
 
 
 async def status(invocation: Invocation) -> None:
@@ -111,6 +112,17 @@ async def recover(invocation: Invocation, yes: YesOption = False) -> None:
         plan = await client.recovery()
         confirm_or_exit(invocation.output, plan.consequences, "Recover the cluster?", yes)
         _show(invocation, await client.recover(plan.confirm))
+
+
+async def home(
+    invocation: Invocation,
+    forget: Annotated[
+        bool, typer.Option("--forget", help="This network is not home: serve no strangers on it.")
+    ] = False,
+) -> None:
+    """Tell this laptop that the network it is on is home, so that everybody on it can use and join the cluster."""
+    async with invocation.client() as client:
+        _show(invocation, await client.set_home(not forget))
 
 
 def _confirm_merge(invocation: Invocation, own: ClusterResource, target: str, yes: bool) -> None:

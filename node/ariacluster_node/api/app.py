@@ -11,6 +11,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllow
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import client_limits, cluster, health, history, nodes, openapi, settings, tasks
+from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.security import RequestGuard
@@ -27,6 +28,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
 
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+        await refuse_strangers(request)
         check(request)
         thread_slot.set(partial(request.app[client_limits.THREADS].slot_for, request.remote))
         try:

@@ -14,6 +14,7 @@ from aiohttp import StreamReader, WSMessage, web
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
+from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 
 MAX_CONNECTIONS = 1_500
@@ -320,6 +321,13 @@ class ConnectionLimiter:
         if (connection := self._connections.pop(handler, None)) is not None:
             self._connection_quota.release(connection.address)
             self._memory_quota.release(connection.address, connection.held)
+
+    def close_remote(self) -> None:
+        """Close the connections of other machines, with their streams and transfers."""
+        addresses = {connection.address for connection in self._connections.values()}
+        remote = {address for address in addresses if not is_this_machine(address)}
+        for handler in [handler for handler, connection in self._connections.items() if connection.address in remote]:
+            self._abort(handler)
 
     async def sweep(self) -> None:
         """Close connections that exceed a time limit, until cancelled."""

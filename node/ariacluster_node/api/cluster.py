@@ -2,10 +2,11 @@
 
 from aiohttp import web
 
-from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.protocol import resources
 from ariacluster.protocol import routes as paths
-from ariacluster.protocol.requests import MergeRequest, RecoverRequest, TransferRequest
+from ariacluster.protocol.allowed_networks import is_this_machine
+from ariacluster.protocol.requests import HomeRequest, MergeRequest, RecoverRequest, TransferRequest
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import json_response
@@ -96,4 +97,22 @@ async def recover(request: web.Request) -> web.Response:
             "cluster.wrong_confirmation", path=paths.CLUSTER_RECOVER, id=repr(plan.confirm), field="confirm"
         )
     await services.cluster_merge.recover()
+    return json_response(services.cluster_status.cluster())
+
+
+@routes.operation(
+    "post",
+    paths.CLUSTER_HOME,
+    "Tell a laptop whether its present network is home (only from that machine)",
+    resources.ClusterResource,
+    body=HomeRequest,
+    example={"home": True},
+    errors=(Forbidden, Conflict),
+    local=True,
+)
+async def set_home(request: web.Request) -> web.Response:
+    if not is_this_machine(request.remote or ""):
+        raise Forbidden("home.owner_only")
+    services = request.app[SERVICES]
+    await services.home_networks.set_home((await parse_body(request, HomeRequest)).home)
     return json_response(services.cluster_status.cluster())

@@ -1,6 +1,6 @@
-"""Requests between nodes: join, known nodes, status reports, uploaded documents, and transfers of files.
+"""Requests between nodes: join, known nodes, proofs of membership, status reports, uploaded documents, and transfers of files.
 
-All but the first two require the cluster key; a node that wants to join doesn't have it yet.
+All but the first three require the cluster key; a node that wants to join doesn't have it yet.
 """
 
 import hmac
@@ -13,6 +13,7 @@ from aiohttp import WSMsgType, web
 from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster_node.api.client_limits import messages
 from ariacluster_node.api.request_parsing import parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
@@ -47,7 +48,10 @@ def add_routes(app: web.Application, documents: Documents, transfers: TransferSe
 @routes.post(paths.PEER_JOIN)
 async def join(request: web.Request) -> web.Response:
     """Return the cluster's id, key and addresses. The cluster is open: every machine on the LAN may join."""
-    return json_response(await request.app[SERVICES].local_node.admit(await parse_body(request, JoinRequest)))
+    services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
+    if await services.home_networks.is_private():  # a second node on this machine would pass the key on
+        raise Forbidden("security.private")
+    return json_response(await services.local_node.admit(join_request))
 
 
 @routes.post(paths.PEER_NODES)
@@ -59,6 +63,18 @@ async def exchange_nodes(request: web.Request) -> web.Response:
     if not request.app[SERVICES].peer_addresses.accepted(address, [sender]):
         raise InvalidInput("client.address", field="port")
     return json_response(request.app[SERVICES].local_node.exchange_nodes(sender))
+
+
+@routes.get(paths.PEER_PROOF)
+async def prove_membership(request: web.Request) -> web.Response:
+    """Answer the challenge of a laptop that wants to know whether it is at home."""
+    services = request.app[SERVICES]
+    if (membership := services.local_node.membership) is None:
+        raise NotReady("cluster.not_joined")
+    nonce, private = request.match_info["nonce"], services.home_networks.private
+    if not nonce.isascii():
+        raise InvalidInput("request.not_ascii", field="nonce")
+    return json_response(peer_messages.membership_proofs(membership, _own_address(request), nonce, private=private))
 
 
 @routes.get(paths.PEER_REPORTS)
@@ -175,7 +191,20 @@ def require_member(request: web.Request) -> None:
     membership = request.app[SERVICES].local_node.membership
     if membership is None:
         raise NotReady("cluster.not_joined")
-    own_address = request.get_extra_info("sockname") or ("", 0)
-    expected = peer_messages.peer_token(bytes.fromhex(membership.key), f"{own_address[0]}:{own_address[1]}")
+    expected = peer_messages.peer_token(bytes.fromhex(membership.key), _own_address(request))
     if not hmac.compare_digest(request.headers.get(paths.PEER_KEY, "").encode(errors="replace"), expected.encode()):
         raise Forbidden("peer.members_only")
+
+
+async def refuse_strangers(request: web.Request) -> None:
+    """Raise `Forbidden` if this node is private, unless the request comes from this machine or from a member."""
+    if await request.app[SERVICES].home_networks.is_private() and not is_this_machine(request.remote or ""):
+        try:
+            require_member(request)
+        except Forbidden:
+            raise Forbidden("security.private") from None
+
+
+def _own_address(request: web.Request) -> str:
+    host, port, *_ = request.get_extra_info("sockname") or ("", 0)
+    return f"{host}:{port}"

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from aiohttp import web
 
 from ariacluster_node.api.request_parsing import bool_param
+from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
@@ -34,6 +35,7 @@ class Services:
     replica: Replica
     local_node: LocalNode
     cluster_merge: ClusterMerge
+    home_networks: HomeNetworks
     heartbeats: Heartbeats
     settings: SettingsService
     history: HistoryService

@@ -5,7 +5,8 @@ import secrets
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, StartFailed
+from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
+from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
@@ -24,6 +25,13 @@ RETRY_DELAY_S = 0.5
 
 POLL_INTERVAL_S = 0.2
 """Seconds between checks of the nodes on the LAN."""
+
+
+PATIENCE_S = 4.0
+"""Seconds until a new node warns that it is waiting. Nodes that start together wait for each other for a moment."""
+
+LEADERLESS_S = 10.0
+"""Seconds that a new node waits for a cluster without a majority. Then it creates its own, and can join that one later."""
 
 
 class Bootstrap:
@@ -45,7 +53,12 @@ class Bootstrap:
         self._clock = clock
         self._multicast = multicast
         self.invited_by = invited_by
+        self.waiting_for = ""
+        """A message about what keeps this node from joining a cluster; empty if nothing does."""
         self._logged: dict[str, str] = {}
+        self._warned: set[str] = set()
+        self._waiting_since: float | None = None
+        self._leaderless_since: float | None = None
 
     async def run(self) -> Membership:
         """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running."""
@@ -55,6 +68,7 @@ class Bootstrap:
             return known
         membership = await (self._join_invited() if self.invited_by else self._join_or_create())
         await self._local_node.save_membership(membership)
+        self.waiting_for = ""
         return membership
 
     async def request_join(
@@ -75,6 +89,9 @@ class Bootstrap:
             membership = await self._peer_client.request_join(api_address, join_request)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
+            self._report_wait(api_address, message("join.waiting", address=api_address, reason=error.message))
+            if isinstance(error, NoLeader) and self._leaderless_since is None:
+                self._leaderless_since = self._clock.monotonic()
             return None
         log.info("joining cluster", cluster=membership.cluster_id, api_address=api_address)
         return membership
@@ -118,10 +135,14 @@ class Bootstrap:
                     continue
                 case cluster_choice.Wait(target):
                     self._log_once("wait", f"{target} creates the cluster")
+                    self._report_wait("wait", message("join.waiting_for_creator", node=target))
                 case cluster_choice.Join(members):
                     for node in members:
                         if membership := await self.request_join(node.api_address):
                             return membership
+                    since = self._leaderless_since
+                    if since is not None and self._clock.monotonic() - since >= LEADERLESS_S:
+                        return self._create_cluster()
             await asyncio.sleep(POLL_INTERVAL_S)
 
     def _create_cluster(self) -> Membership:
@@ -147,6 +168,16 @@ class Bootstrap:
                     f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "
                     "copied? Start this one with an empty data folder (--data)."
                 )
+
+    def _report_wait(self, target: str, reason: str) -> None:
+        if self._local_node.membership is not None:
+            return
+        self.waiting_for, now = reason, self._clock.monotonic()
+        if self._waiting_since is None:
+            self._waiting_since = now
+        if now - self._waiting_since >= PATIENCE_S and target not in self._warned:
+            self._warned.add(target)
+            log.warning("not in a cluster yet", reason=to_text(reason))
 
     def _log_once(self, target: str, reason: str) -> None:
         if self._logged.get(target) != reason:

@@ -1,4 +1,4 @@
-"""The files in the node's data folder: its id, its cluster, permitted links, and the state to import after a merge.
+"""The files in the node's data folder: its id, cluster, home networks, permitted links, and state to import after a merge.
 
 `membership.json` names the current cluster. Logs and pending imports of other clusters are leftovers and are removed.
 """
@@ -70,7 +70,12 @@ class _SavedPermissions(msgspec.Struct, frozen=True, kw_only=True):
     tasks: dict[str, Permission]
 
 
-Saved = TypeVar("Saved", _Identity, _SavedMembership, _LogMarker, _SavedPermissions)
+class _SavedHomes(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    networks: list[str]
+
+
+Saved = TypeVar("Saved", bound=msgspec.Struct)
 
 
 class DataFolder:
@@ -111,6 +116,18 @@ class DataFolder:
     async def save_permissions(self, tasks: dict[str, Permission]) -> None:
         """Replace the permissions; on the disk when this returns."""
         await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
+
+    async def home_networks(self) -> list[str] | None:
+        """Return the names of a laptop's home networks; None before its first one. A damaged file names none."""
+        try:
+            saved = await asyncio.to_thread(self._load, "home-networks.json", _SavedHomes)
+        except StartFailed:
+            return []
+        return saved.networks if saved else None
+
+    async def save_home_networks(self, names: list[str]) -> None:
+        """Replace the home networks; on the disk when this returns."""
+        await asyncio.to_thread(self._save, "home-networks.json", _SavedHomes(networks=names))
 
     async def record_log(self, cluster_id: str) -> None:
         """Durably record that this node has a log. Call this before it can become a voter."""
@@ -256,7 +273,7 @@ class DataFolder:
         except ValueError as error:  # includes msgspec's errors
             raise _damaged(path, "not what this program writes") from error
 
-    def _save(self, name: str, value: _Identity | _SavedMembership | _LogMarker | _SavedPermissions) -> None:
+    def _save(self, name: str, value: msgspec.Struct) -> None:
         path = self.path / name
         try:
             write_durably(path, msgspec.json.format(msgspec.json.encode(value)), mode=_PRIVATE_FILE)

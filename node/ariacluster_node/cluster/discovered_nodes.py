@@ -5,7 +5,7 @@ enough to find all others.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple, Protocol
 
 import structlog
@@ -68,17 +68,26 @@ class DiscoveredNodes:
         self._peer_client = peer_client
         self._clock = clock
         self._announcement = announcement
-        self._last_announcement: NodeInfo | None = None
+        self._last_announcement: tuple[NodeInfo, bool] | None = None
         self._reported: dict[tuple[str, str], _Sighting] = {}
         self._own_reports: dict[str, _Sighting] = {}  # sent by the nodes themselves
         self._announced: dict[str, _Sighting] = {}  # announcements, and when each was first seen
+        self.only: Container[str] | None = None
+        """API addresses of the only nodes that a private node considers and talks to; None for all."""
 
     @property
     def duplicate_ids(self) -> tuple[str, ...]:
         """Addresses where others announce this node's id."""
-        return self._discovery.duplicate_ids if self._discovery is not None else ()
+        return self._discovery.duplicate_ids if self._discovery is not None and self.only is None else ()
 
     def nodes(self) -> list[NodeInfo]:
+        """Return the other nodes, sorted by id; see `only`."""
+        return [node for node in self.all_nodes() if self._is_considered(node.api_address)]
+
+    def _is_considered(self, api_address: str) -> bool:
+        return self.only is None or api_address in self.only
+
+    def all_nodes(self) -> list[NodeInfo]:
         """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
         network failure, multicast can be outdated for a minute."""
         since = self._clock.monotonic() - EXPIRE_S
@@ -112,10 +121,10 @@ class DiscoveredNodes:
             self._discovery.query()
 
     async def announce(self) -> None:
-        """Announce this node again if its description has changed."""
-        own = self._announcement()
-        if self._discovery is not None and own != self._last_announcement:
-            self._last_announcement = own
+        """Update the announcement if this node's description has changed, or whether it is private."""
+        own, private = self._announcement(), self.only is not None
+        if self._discovery is not None and (own, private) != self._last_announcement:
+            self._last_announcement = own, private
             await self._discovery.update(own)
 
     def add(self, report: NodeInfo, *, itself: bool = False) -> None:
@@ -143,5 +152,5 @@ class DiscoveredNodes:
                 self.add(node, itself=number == 0)
             return known[0] if known else None
 
-        answers = await asyncio.gather(*(exchange_with(api_address) for api_address in dict.fromkeys(api_addresses)))
+        answers = await asyncio.gather(*map(exchange_with, filter(self._is_considered, dict.fromkeys(api_addresses))))
         return [node for node in answers if node is not None]

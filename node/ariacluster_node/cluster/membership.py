@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed
+from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed, UnknownOutcome
 from ariacluster.domain.member import MachineKind, Member, host_port
 from ariacluster_node.cluster.cluster_choice import cluster_to_join, successor_proof
 from ariacluster_node.cluster.data_folder import DataFolder
@@ -27,6 +27,9 @@ POLL_INTERVAL_S = 1.0
 
 ADDRESS_INTERVAL_S = 5.0
 """Seconds between checks of this machine's address and kind."""
+
+ADMISSION_TIMEOUT_S = 1.5
+"""Time for the majority to confirm an admission: longer than an election, shorter than the other node waits."""
 
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
@@ -143,10 +146,12 @@ class LocalNode:
 
     async def admit(self, join_request: JoinRequest) -> Membership:
         """Return what a node needs to join; it then connects as a learner. An open cluster admits every node that asks for it
-        by name."""
+        by name, but only with a majority: otherwise that node would give up its own cluster and get nothing for it."""
         if self.membership is None:
             raise NotReady("cluster.not_joined")
         self._check_admission(join_request, self.membership)
+        await self._confirm_majority()
+        self._check_admission(join_request, self.membership)  # a merge may have begun meanwhile
         if self.membership.single_node:
             if better := cluster_to_join(self.announcement(), self._discovered.nodes()):
                 raise NotReady("join.redirect", node=better.nodes[0].node_name)
@@ -160,6 +165,12 @@ class LocalNode:
             peers={**self.membership.peers, self.member.id: self.member.raft_address},
             api_addresses={**self.membership.api_addresses, self.member.id: self.member.api_address},
         )
+
+    async def _confirm_majority(self) -> None:
+        try:
+            await self._replica.consensus.barrier(timeout=ADMISSION_TIMEOUT_S)
+        except (NoLeader, UnknownOutcome):
+            raise NoLeader("join.no_majority", node=self.member.name) from None
 
     def _check_admission(self, join_request: JoinRequest, membership: Membership) -> None:
         if join_request.cluster_name != self.cluster_name:

@@ -85,6 +85,7 @@ MAX_NODES = 1000
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
+MAX_PROOF_BYTES = 64 * 1024
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -162,6 +163,9 @@ class PeerClient(Protocol):
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         """Introduce this node; returns the other node first, then the nodes that it knows."""
+
+    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
+        """Ask a node to prove that it is a member; see `membership_proofs`."""
 
     def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
         """Open a stream of status reports to the leader, for as long as the block runs.
@@ -267,6 +271,11 @@ class HttpPeerClient:
         if not accepted or accepted[0] is not nodes[0]:
             raise Unavailable("peer.anonymous", address=api_address)
         return accepted
+
+    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
+        path = routes.PEER_PROOF.format(nonce=nonce)
+        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_PROOF_BYTES)
+        return _decode(reply.body, list[str], api_address)
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)

@@ -11,6 +11,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.storage.interface import Listing
+from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
@@ -86,3 +87,16 @@ def peer_token(key: bytes, address: str) -> str:
     host, _, port = address.rpartition(":")
     host = host.strip("[]").partition("%")[0].removeprefix("::ffff:")
     return hmac.new(key, f"ariacluster peer {host} {port}".encode(), hashlib.sha256).hexdigest()
+
+
+def membership_proofs(membership: Membership, address: str, nonce: str, *, private: bool) -> list[str]:
+    """Return the answer of the member at `address` to the challenge `nonce`, and whether it is private.
+
+    There is one proof for the key of its cluster and one for each former key, so that members know each other after a recovery
+    or a merge. A stranger cannot pass the challenge on, because a proof holds for one address.
+    """
+    keys = [bytes.fromhex(key) for key in (membership.key, *membership.former.values())]
+    return [
+        hmac.new(key, f"ariacluster member {peer_token(key, address)} {private} {nonce}".encode(), "sha256").hexdigest()
+        for key in keys
+    ]

@@ -21,8 +21,10 @@ from ariacluster.protocol.resources import (
 )
 from ariacluster.time_zones import to_datetime, week_minute
 from ariacluster.units import format_size
+from ariacluster_node.cluster.bootstrap import Bootstrap
 from ariacluster_node.cluster.clock import ClusterClock, describe_error
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
@@ -146,6 +148,8 @@ class ClusterStatus:
         local_node: LocalNode,
         cluster_merge: ClusterMerge,
         discovered: DiscoveredNodes,
+        home_networks: HomeNetworks,
+        bootstrap: Bootstrap,
         clock: ClusterClock,
         copy_problems: Callable[[], list[str]] = list,
     ) -> None:
@@ -158,6 +162,8 @@ class ClusterStatus:
         self._local_node = local_node
         self._cluster_merge = cluster_merge
         self._discovered = discovered
+        self._home_networks = home_networks
+        self._bootstrap = bootstrap
         self._clock = clock
 
     def nodes(self) -> list[NodeResource]:
@@ -211,6 +217,7 @@ class ClusterStatus:
             missing=self._missing(),
             standalone=self._replica.standalone,
             unsynced_tasks=len(self._replica.unsynced),
+            private=self._home_networks.private,
             others=[
                 OtherClusterResource(
                     id=nodes[0].cluster_id,
@@ -233,6 +240,7 @@ class ClusterStatus:
             confirm=membership.cluster_id,
             missing=missing,
             consequences=[
+                *([to_text("home.no_recovery_needed")] if self._home_networks.private else []),
                 f"A new cluster starts with the {len(self._replica.state.tasks)} tasks that {me} knows.",
                 f"Changes that {names} made and {me} doesn't have are missing until they are back.",
                 "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
@@ -267,7 +275,10 @@ class ClusterStatus:
         return problems + [message("cluster.offline_witness", node=member.name) for member in gone if member.witness]
 
     def _cluster_problems(self) -> list[str]:
-        problems = self._absence_problems()
+        if self._home_networks.private:  # away from home, nobody is missing, and nothing needs a recovery
+            problems = [message("cluster.private")]
+        else:
+            problems = [waiting] if (waiting := self._bootstrap.waiting_for) else self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         for cluster_nodes in self._cluster_merge.other_clusters():

@@ -44,6 +44,7 @@ class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
     members: int = 0
     has_quorum: bool = False
     standalone: bool = False
+    private: bool = False
 
 
 class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -355,10 +356,12 @@ def evaluate_cluster(status: StatusFields) -> list[Finding]:
             warning(
                 CLUSTER,
                 f"{status.node.name} belongs to no cluster yet.",
-                "Run this command again in a few seconds. If nothing changes, the node's log says what it waits for.",
+                status.problems[0] if status.problems else "Run this command again in a few seconds.",
             )
         ]
     reported = [Finding(CLUSTER, "warning", text) for text in status.problems]
+    if cluster.private and reported:  # the first one says so, and being away is no fault
+        return [ok(CLUSTER, reported[0].message), *reported[1:]]
     if (cluster.standalone or not cluster.has_quorum) and reported:
         return reported  # the first one says that the node works on its own, and names the missing voters
     members = f"{cluster.members} node{'' if cluster.members == 1 else 's'}"

@@ -15,6 +15,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_overview,
     decode_report,
     encode,
+    membership_proofs,
 )
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
@@ -51,6 +52,11 @@ class FakePeerClient:
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
+
+    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
+        node = await self._call("request_proofs", api_address)
+        assert node.local_node.membership is not None
+        return membership_proofs(node.local_node.membership, api_address, nonce, private=node.home_networks.private)
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, relayed=True)

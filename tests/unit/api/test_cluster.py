@@ -14,6 +14,7 @@ from aiohttp import web
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.state.commands import Submit
 from ariacluster_node.system.node_info import NodeInfo
+from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 
 OTHER = "d" * 16
@@ -67,9 +68,9 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
 async def another(site: FakeSite, name: str, cluster_id: str = OTHER) -> SiteNode:
     """Announce a node of another cluster that accepts every join request."""
     node = SiteNode(site, name, membership=msgspec.structs.replace(WELCOME, cluster_id=cluster_id))
+    node.consensus = FakeConsensus(node.replica, cluster=FakeCluster(), me=node.me.id, bootstrap=True)
+    await node.consensus.start()
     node.replica.attach(node.consensus)
-    node.consensus._ready = True
-    site.consensus._nodes[node.me.id] = node.consensus
     assert node.discovery
     await node.discovery.start(node.local_node.announcement())
     return node

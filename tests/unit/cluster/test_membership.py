@@ -1,6 +1,6 @@
 import asyncio
 from collections.abc import Callable
-from unittest.mock import call, patch
+from unittest.mock import AsyncMock, call, patch
 
 import msgspec
 import pytest
@@ -9,6 +9,7 @@ from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
+from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinRequest, Membership
@@ -17,6 +18,8 @@ from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Most members here have no log. `test_merge_and_recovery.py` tests admission with and without a majority.
+    monkeypatch.setattr(LocalNode, "_confirm_majority", AsyncMock())
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
     real = asyncio.sleep

@@ -12,6 +12,8 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, TaskSpec
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.cluster import bootstrap as bootstrap_module
+from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
@@ -429,6 +431,31 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
     world.clock.advance(LEADERLESS_S)
     into = await asyncio.wait_for(wait_for_merge, 5)
     assert (into.cluster_id, into.recovered_from) == (GROWN, ALONE)
+
+
+async def test_successor_without_majority_is_not_followed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership_module, "ADMISSION_TIMEOUT_S", 0.01)
+    await world.node("b", GROWN, was=ALONE, left=ALONE)
+    world.clusters[GROWN].depose()
+    own = await world.node("a", ALONE)
+    wait_for_merge = leaving(own)
+    await until(lambda: len(calls(world, "request_join")) >= 2)
+    assert (wait_for_merge.done(), own.replica.state.successor) == (False, None)
+    await ended(wait_for_merge)
+
+
+async def test_new_node_says_what_it_waits_for_and_gives_up(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership_module, "ADMISSION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
+    await world.node("b", GROWN)
+    world.clusters[GROWN].depose()
+    new = SiteNode(world.site, "a", membership=None)
+    await world.announce(new)
+    joining = asyncio.create_task(new.bootstrap.run())
+    await until(lambda: "join.no_majority" in str(new.cluster_status.status().problem_codes))
+    world.clock.advance(bootstrap_module.LEADERLESS_S)
+    assert (await asyncio.wait_for(joining, 5)).single_node
+    assert not new.bootstrap.waiting_for
 
 
 async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

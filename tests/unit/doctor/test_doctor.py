@@ -21,7 +21,7 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.mdns.address_choice import Interface
 from ariacluster_node.cluster.mdns.records import SERVICE, entry_name, host, to_txt
 from ariacluster_node.doctor import __main__, multicast, other_nodes, runner, this_machine
-from ariacluster_node.doctor.finding import Finding, has_problem, join_names
+from ariacluster_node.doctor.finding import Finding, has_problem, join_names, ok
 from ariacluster_node.doctor.multicast import Announcement, MulticastResult, SendResult, parse_announcements
 from ariacluster_node.doctor.other_nodes import (
     REFUSED,
@@ -609,3 +609,9 @@ def test_doctor_command_without_an_installed_node_prints_an_error(
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
     assert main(["doctor"]) == 1
     assert capsys.readouterr().err.startswith("error: The node program is not installed")
+
+
+def test_laptop_away_from_home_is_healthy() -> None:
+    cluster = other_nodes.ClusterFields(id="a", private=True, standalone=True)
+    status = other_nodes.StatusFields(node=NamedId("b", "laptop"), cluster=cluster, problems=["It is away."])
+    assert other_nodes.evaluate_cluster(status) == [ok(other_nodes.CLUSTER, "It is away.")]

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -11,7 +12,7 @@ from nicegui import Client
 from ariacluster.domain.member import NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster_node.state.commands import UpdateSettings
-from ariacluster_ui import app
+from ariacluster_ui import app, layout
 from ariacluster_ui.components import Activity, AppFrame, EmptyState, NodeCards, NodeHeader, PageHeader, SettingsForm
 from ariacluster_ui.dialog import MAX_OPEN, Dialog
 from tests.support.fakes.busy_site import BusySite, busy_site
@@ -36,6 +37,17 @@ async def test_every_page_has_a_title(visitor: Visitor, path: str) -> None:
     await visitor.open(path)
     assert visitor.one(PageHeader).props["title"]
     assert visitor.one(AppFrame)
+
+
+async def test_only_the_owner_makes_a_network_home(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(type(visitor.store.client), "set_home", set_home := AsyncMock())
+    await visitor.open("/")
+    await visitor.emit(PageHeader, "home")
+    await visitor.toast("can now use")
+    monkeypatch.setattr(layout, "is_this_machine", lambda _: False)
+    await visitor.emit(PageHeader, "home")
+    await visitor.toast("on the laptop itself")
+    set_home.assert_awaited_once()
 
 
 async def test_page_is_sent_after_a_stall(visitor: Visitor, monkeypatch: pytest.MonkeyPatch) -> None:

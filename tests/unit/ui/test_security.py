@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -65,7 +66,7 @@ async def request(
         sent.append(message)
 
     headers = [(b"host", one.encode()) for one in [host, *hosts]] + ([(b"origin", origin.encode())] if origin else [])
-    await SecurityMiddleware(app, POLICY)(
+    await SecurityMiddleware(app, POLICY, AsyncMock(return_value=False))(
         {"type": kind, "path": path, "headers": headers, "client": (client, 50_000)}, receive, send
     )
     return sent

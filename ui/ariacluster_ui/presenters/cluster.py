@@ -22,6 +22,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "node": {"id": status.node.id, "name": status.node.name},
         "version": status.version,
         "cluster": status.cluster.name,
+        "private": status.cluster.private,
         "mode": status.cluster.mode,
         "leader": {"id": leader.id, "name": leader.name} if leader else None,
         "alone": status.cluster.works_alone,
@@ -53,7 +54,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     codes = status.problem_codes if len(status.problem_codes) == len(status.problems) else status.problems
     pairs = zip(status.problems, codes, strict=True)
     found = [_reported(text, code, nodes) for text, code in pairs if not code.startswith(SELF_HEALING)]
-    if found and status.cluster.works_alone:
+    if found and (status.cluster.works_alone or status.cluster.private):
         found[0] |= {"tone": "plain", "icon": "info"}
     return found
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 
 import structlog
 from zeroconf import (
@@ -98,10 +98,12 @@ class SuspendDetector:
 
 
 class ZeroconfDiscovery:
-    """Implement `Discovery`. `bind`: the API's address; `::` uses all interfaces, `0.0.0.0` all with IPv4."""
+    """Implement `Discovery`. `bind`: the API's address; `::` uses all interfaces, `0.0.0.0` all with IPv4.
+    While `is_private` returns true, it only listens."""
 
-    def __init__(self, bind: str) -> None:
+    def __init__(self, bind: str, is_private: Callable[[], Awaitable[bool]] | None = None) -> None:
         self._bind = bind
+        self._is_private = is_private
         self._own: NodeInfo | None = None
         self._interfaces: list[address_choice.Interface] = []
         self._zeroconf: AsyncZeroconf | None = None
@@ -164,7 +166,7 @@ class ZeroconfDiscovery:
             if slept:
                 log.info("resumed from suspend", seconds=round(slept))
             await self._refresh(query_all=slept > 0)
-            if self._zeroconf and self._own and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
+            if self._zeroconf and self._own and self._info and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
                 queried_at = loop.time()
                 self._zeroconf.zeroconf.async_send(query_own_id(self._own.node_id))
 
@@ -254,7 +256,12 @@ class ZeroconfDiscovery:
 
     async def _announce(self) -> None:
         """Publish the entry, or what changed about it."""
-        if self._zeroconf is None or self._own is None or not self._interfaces:
+        private = self._is_private is not None and await self._is_private()
+        if self._zeroconf is None or self._own is None:
+            return
+        if private:
+            self._withdraw(self._zeroconf.zeroconf)
+        if private or not self._interfaces:
             return
         addresses = list(dict.fromkeys(str(i.ip) for i in self._interfaces))
         try:
@@ -270,6 +277,14 @@ class ZeroconfDiscovery:
             self._announcing = self._spawn(_wait_until_sent(sent))
         except (OSError, Error, InvalidInput, ValueError) as error:
             log.warning("mDNS announcement failed", reason=str(error) or type(error).__name__)
+
+    def _withdraw(self, zeroconf: Zeroconf) -> None:
+        """Stop announcing and answering. There is no goodbye, because it would repeat the records to strangers."""
+        if self._announcing:
+            self._announcing.cancel()
+        if self._info is not None:
+            zeroconf.registry.async_remove(self._info)
+            self._info = None
 
     async def _close(self) -> None:
         """Send a goodbye and close the sockets. Idempotent."""

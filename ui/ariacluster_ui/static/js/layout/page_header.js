@@ -18,7 +18,7 @@ let lastTopics = null;
 export default {
   components: { Icon },
   props: { title: String, topics: Array, showSpeed: Boolean, back: String, backText: String },
-  emits: ["add"],
+  emits: ["add", "home"],
   data: () => ({ state, expanded: false }),
   computed: {
     summary: () => state.summary,
@@ -34,7 +34,7 @@ export default {
     },
     speed: () => state.speedHistory.down.at(-1),
     tone() {
-      if (state.summary.alone) return "plain";
+      if (state.summary.alone || state.summary.private) return "plain";
       return state.summary.leader === null || Object.values(state.nodes).some(isMissing) ? "warn" : "ok";
     },
     // "All 3 nodes online", or how many are, and why the others are not.
@@ -105,6 +105,7 @@ export default {
       <Icon :name="p.icon"/>
       <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template></p>
       <a v-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
+      <button v-if="!row && summary.private" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>

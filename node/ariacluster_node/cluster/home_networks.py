@@ -1,0 +1,236 @@
+"""Keep a laptop private while it is away from home: it then serves only its own machine and its members.
+
+A network is home if the laptop was on it when it became a member, if a member on it has proved that it knows the cluster's
+key, or if the owner says so. Any other network is foreign from the first moment, so strangers never get a head start.
+"""
+
+import asyncio
+import contextlib
+import secrets
+import socket
+from collections.abc import Callable, Collection, Iterable
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, StartFailed
+from ariacluster.domain.member import host_port
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.cluster.peer_messages import membership_proofs
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.attached_networks import AttachedNetwork, network_of
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
+
+log = structlog.get_logger()
+
+POLL_INTERVAL_S = 1.0
+"""Seconds between looks at the networks. Requests and announcements don't wait for this; they look themselves."""
+
+MAX_AGE_MS = 100
+"""Time for which a look at the networks is reused. No machine gets into another network that fast."""
+
+SEARCH_INTERVAL_S = 2.0
+"""Seconds between a private node's searches for members."""
+
+MAX_CANDIDATES = 64
+"""Addresses that one search asks, those of known members first. Strangers can announce any number."""
+
+MAX_HOMES = 32
+"""Networks that are remembered; the oldest is forgotten first."""
+
+
+class HomeNetworks:
+    """Decides whether this node is private. `read_networks` may block; None for a node that never becomes private."""
+
+    def __init__(
+        self,
+        local_node: LocalNode,
+        replica: Replica,
+        discovered: DiscoveredNodes,
+        peer_client: PeerClient,
+        data_folder: DataFolder,
+        clock: Clock,
+        read_networks: Callable[[], list[AttachedNetwork]] | None,
+    ) -> None:
+        self._local_node = local_node
+        self._replica = replica
+        self._discovered = discovered
+        self._peer_client = peer_client
+        self._data_folder = data_folder
+        self._clock = clock
+        self._read_networks = read_networks
+        self._networks: list[AttachedNetwork] = []
+        self._read_at: int | None = None
+        self._homes: list[str] | None = None  # None until the first network
+        self._home_for_now: set[str] = set()  # names that other networks may have, too
+        self._members: set[str] = set()  # API addresses
+        self._lock = asyncio.Lock()
+        self._wake = WakeEvent()
+        self.private = False
+        """The result of the last `is_private`, at most a second old."""
+        self.on_private: Callable[[], None] = lambda: None
+        """Called when this node becomes private."""
+
+    async def is_private(self) -> bool:
+        """Return whether this node is private on the networks that it is attached to now."""
+        local_node = self._local_node
+        if self._read_networks is None or local_node.membership is None or local_node.member.machine != "laptop":
+            return False
+        async with self._lock:
+            if self._read_at is None:
+                self._homes = await self._data_folder.home_networks()
+            # Unlike the monotonic clock, this one goes on while the machine sleeps.
+            now = self._clock.now()
+            if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
+                await self._follow(await asyncio.to_thread(self._read_networks))
+                self._read_at = now
+        return self.private
+
+    async def set_home(self, is_home: bool) -> None:
+        """Make the present networks home, or forget them. Raises `Conflict` if there are none, or if it makes no difference."""
+        await self.is_private()
+        if self._read_at is None:
+            raise Conflict("home.never_private")
+        if not self._networks:
+            raise Conflict("home.no_network")
+        async with self._lock:
+            await self._remember(self._networks, is_home=is_home)
+            self._decide()
+
+    async def run(self) -> None:
+        """Watch the networks, and look for members while this node is private, until cancelled."""
+        await run_all(self._watch(), self._search_while_private())
+
+    async def _watch(self) -> None:
+        while True:
+            if await self.is_private():
+                await self._discovered.announce()
+            await asyncio.sleep(until_next(POLL_INTERVAL_S))
+
+    async def _follow(self, networks: list[AttachedNetwork]) -> None:
+        changed = [network.name for network in networks] != [network.name for network in self._networks]
+        self._networks = networks
+        if changed:
+            self._home_for_now.clear()
+            self._members.clear()
+        if self._homes is None:
+            await self._remember(networks)
+        self._decide()
+        if changed:
+            self._wake()
+
+    async def _remember(self, networks: Collection[AttachedNetwork], *, is_home: bool = True) -> None:
+        names = {network.name for network in networks}
+        self._home_for_now = self._home_for_now | names if is_home else set()
+        added = [network.name for network in networks if network.is_distinct and is_home]
+        if is_home and not added:
+            return
+        self._homes = [*(name for name in self._homes or () if name not in names), *added][-MAX_HOMES:]
+        try:
+            await self._data_folder.save_home_networks(self._homes)
+        except StartFailed as error:
+            log.warning("home networks not saved", reason=error.detail)
+
+    def _decide(self) -> None:
+        names = {network.name for network in self._networks}
+        private = not names or not names <= {*(self._homes or ()), *self._home_for_now}
+        if private != self.private:
+            log.info("away from home, serving no strangers" if private else "at home", networks=sorted(names))
+            if private:
+                self.on_private()
+        self.private = private
+        self._discovered.only = self._members if private else None
+
+    # -- find members ---------------------------------------------------------------------------------------------
+
+    async def _search_while_private(self) -> None:
+        while True:
+            with contextlib.closing(_Beacon(self._local_node.member.port)) as beacon:
+                while self.private:
+                    await self._search(beacon)
+                    await self._wake.wait(until_next(SEARCH_INTERVAL_S))
+            await self._wake.wait(until_next(SEARCH_INTERVAL_S))
+
+    async def _search(self, beacon: "_Beacon") -> None:
+        me, membership, networks = self._local_node.member, self._local_node.membership, self._networks
+        assert membership is not None
+        known = {node: address for node, address in membership.api_addresses.items() if node != me.id}
+        if not known or not networks:
+            return
+        others = [member for member in self._replica.state.members.values() if member.id != me.id]
+        laptops = [member for member in others if member.machine == "laptop"]
+        self._discovered.query()
+        announced = [
+            node.api_address
+            for node in self._discovered.all_nodes()
+            if node.node_id in known or node.cluster_id == membership.cluster_id
+        ]
+        calling = beacon.exchange(networks, {laptop.port for laptop in laptops})
+        candidates = list(dict.fromkeys([*known.values(), *announced, *calling]))[:MAX_CANDIDATES]
+        answers = await asyncio.gather(*map(self._ask, candidates))
+        members = {address: place for address, place in zip(candidates, answers, strict=True) if place}
+        # Laptops that travel together must not take a café for their home. But if there are only laptops, nobody else can tell.
+        only_laptops = bool(others) and laptops == others
+        hosts = [_host(address) for address, place in members.items() if place == "home" or only_laptops]
+        homes = await asyncio.to_thread(lambda: {found for host in hosts if (found := network_of(host, networks))})
+        await self.is_private()
+        async with self._lock:
+            if self._networks != networks or not self.private:
+                return
+            self._members = set(members)
+            await self._remember(homes)
+            self._decide()
+        await self._discovered.exchange_nodes(members)
+
+    async def _ask(self, api_address: str) -> str:
+        """Return `home` or `away` for a member, and an empty string for anybody else."""
+        membership, nonce = self._local_node.membership, secrets.token_hex(16)
+        assert membership is not None
+        try:
+            proofs = set(await self._peer_client.request_proofs(api_address, nonce))
+        except AriaClusterError:
+            return ""
+        for place, private in (("home", False), ("away", True)):
+            if proofs.intersection(membership_proofs(membership, api_address, nonce, private=private)):
+                return place
+        return ""
+
+
+class _Beacon:
+    """Lets private laptops find each other although neither announces itself. Each broadcasts an empty UDP datagram from
+    the port number of its API to that of the others, which tells a stranger nothing about it."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._socket: socket.socket | None = None
+
+    def exchange(self, networks: Iterable[AttachedNetwork], ports: Collection[int]) -> list[str]:
+        """Call the laptops with these ports. Return the API addresses of those that have called since the last time."""
+        own = [address for network in networks for address in network.addresses if address.version == 4]
+        calling = []
+        with contextlib.suppress(OSError):  # the port is in use, the network is gone, or there are no more datagrams
+            if ports and self._socket is None:
+                self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                self._socket.setblocking(False)
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+                self._socket.bind(("", self._port))
+            if self._socket is None:
+                return []
+            for target in {(str(address.network.broadcast_address), port) for address in own for port in ports}:
+                self._socket.sendto(b"", target)
+            for _ in range(MAX_CANDIDATES):
+                host, port = self._socket.recvfrom(1)[1]
+                if all(host != str(address.ip) for address in own):
+                    calling.append(host_port(host, port))
+        return calling
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+
+
+def _host(api_address: str) -> str:
+    return api_address.rpartition(":")[0].strip("[]")

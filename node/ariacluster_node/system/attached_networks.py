@@ -1,0 +1,113 @@
+"""Recognize the networks that this machine is attached to. All functions block briefly."""
+
+import contextlib
+import ipaddress
+import socket
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+_ROUTES, _NEIGHBORS = Path("/proc/net/route"), Path("/proc/net/arp")
+_INTERFACES = Path("/sys/class/net")
+_CONTAINER_MARKS = (Path("/.dockerenv"), Path("/run/.containerenv"), Path("/run/systemd/container"))
+
+_DISCARD_PORT = 9
+"""RFC 863."""
+
+Address = ipaddress.IPv4Interface | ipaddress.IPv6Interface
+
+
+class AttachedNetwork(NamedTuple):
+    """The network of a Wi-Fi or Ethernet interface, and this machine's `addresses` in it.
+
+    `name` has the subnets and the router's MAC address, because many networks use the same subnet. `is_distinct`: other
+    networks have another name. That is not so while the interface waits for its address or for the router's answer.
+    """
+
+    name: str
+    is_distinct: bool
+    addresses: tuple[Address, ...]
+
+
+def attached_networks() -> list[AttachedNetwork]:
+    """Return the networks that have a router, or else all of them. Tunnels and bridges for containers don't count."""
+    routers, interfaces = _routers(), psutil.net_if_addrs()
+    linked = [name for name, link in psutil.net_if_stats().items() if link.isup and "broadcast" in link.flags]
+    names = [name for name in linked if name in routers] or [name for name in linked if not _is_bridged(name)]
+    found = []
+    for name in sorted(names):
+        addresses = tuple(
+            ipaddress.ip_interface(f"{own.address.partition('%')[0]}/{_prefix_length(own.netmask)}")
+            for own in interfaces.get(name, ())
+            if own.family in (socket.AF_INET, socket.AF_INET6) and own.netmask
+        )
+        if addresses:
+            found.append(describe(addresses, _mac_address(routers[name], name) if name in routers else None))
+    return found
+
+
+def describe(addresses: tuple[Address, ...], router: str | None) -> AttachedNetwork:
+    """Name a network. `router`: its MAC address; empty if that is unknown, and None without a router."""
+    assigned = [address for address in addresses if not address.is_link_local]
+    # Many providers change the IPv6 prefix every day.
+    subnets = {str(address.network) for address in [one for one in assigned if one.version == 4] or assigned}
+    name = " ".join([*sorted(subnets), *(() if router is None else ("via", router))])
+    return AttachedNetwork(name, bool(subnets) and router != "", addresses)
+
+
+def network_of(host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwork | None:
+    """Return the network that has the other machine at this IP address; None if a router or a tunnel leads to it."""
+    with contextlib.suppress(OSError, ValueError):
+        family, kind, _, _, target = socket.getaddrinfo(
+            host, _DISCARD_PORT, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST
+        )[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(target)  # this only looks up the route
+            source, other = (ipaddress.ip_address(text.partition("%")[0]) for text in (probe.getsockname()[0], host))
+        for network in networks:
+            if source != other and any(own.ip == source and other in own.network for own in network.addresses):
+                return network
+    return None
+
+
+def in_container() -> bool:
+    """Return whether this process runs in a container of Docker, Podman, Kubernetes, LXC or systemd-nspawn."""
+    return any(mark.is_file() for mark in _CONTAINER_MARKS) or Path("/run/secrets/kubernetes.io").is_dir()
+
+
+def _prefix_length(mask: str) -> int:
+    return int(ipaddress.ip_address(mask.partition("%")[0])).bit_count()
+
+
+def _is_bridged(interface: str) -> bool:
+    return any((_INTERFACES / interface / part).exists() for part in ("bridge", "brport"))
+
+
+def _routers() -> dict[str, str]:
+    """Return the router of each interface's widest route: a VPN may replace the default route by one to its server."""
+    routes = sorted((int(row[7], 16).bit_count(), row[0], int(row[2], 16)) for row in _rows(_ROUTES))
+    return {name: socket.inet_ntoa(router.to_bytes(4, sys.byteorder)) for _, name, router in reversed(routes) if router}
+
+
+def _mac_address(router: str, interface: str) -> str:
+    """Return the router's MAC address. If the kernel doesn't know it, make it ask, and return an empty string."""
+    for address, _, _, mac, _, device in _rows(_NEIGHBORS):
+        if (address, device) == (router, interface) and mac.strip("0:"):
+            return mac
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.setblocking(False)
+        with contextlib.suppress(OSError):  # before Linux 5.7, only root may choose the interface
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+        probe.sendto(b"", (router, _DISCARD_PORT))
+    return ""
+
+
+def _rows(table: Path) -> list[list[str]]:
+    """Return the rows of a table in /proc/net without its heading; see proc_net(5)."""
+    try:
+        return [line.split() for line in table.read_text().splitlines()[1:]]
+    except OSError:
+        return []

@@ -1,0 +1,114 @@
+"""Which networks a laptop takes for home. `tests/lab/test_away.py` has real networks."""
+
+import asyncio
+from collections.abc import Iterable
+from ipaddress import ip_interface
+
+import msgspec
+import pytest
+
+from ariacluster.domain.errors import Conflict
+from ariacluster_node.cluster import home_networks
+from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.state.commands import Register
+from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
+from ariacluster_node.system.lifecycle import background_tasks
+from tests.support.fakes.site import WELCOME, FakeSite, until
+
+ADDRESSES = (ip_interface("127.0.0.1/8"),)
+"""Loopback, so that the beacon stays on this machine."""
+
+HOME, CAFE, NO_ANSWER = (describe(ADDRESSES, router) for router in ("02:00:00:00:00:01", "02:00:00:00:00:02", ""))
+
+
+class Laptop:
+    """The node `a` of a site, on the networks that the test chooses."""
+
+    def __init__(self, site: FakeSite) -> None:
+        self.site, self.node = site, site.nodes["a"]
+        self.node.local_node.member = msgspec.structs.replace(self.node.me, machine="laptop", port=0)
+        self.networks: list[AttachedNetwork] = []
+        self.restart()
+
+    def restart(self) -> None:
+        node, site = self.node, self.site
+        self.homes = HomeNetworks(
+            node.local_node,
+            node.replica,
+            node.discovered,
+            site.peers,
+            node.data_folder,
+            site.clock,
+            lambda: self.networks,
+        )
+
+    async def is_private_on(self, *networks: AttachedNetwork) -> bool:
+        self.networks = list(networks)
+        self.site.clock.advance(1)
+        return await self.homes.is_private()
+
+
+@pytest.fixture
+async def laptop() -> Laptop:
+    site = FakeSite(multicast=True)
+    await site.up("abn")
+    laptop = Laptop(site)
+    assert not await laptop.is_private_on(HOME), "the first network is home"
+    return laptop
+
+
+async def test_only_home_networks_are_served_also_after_a_restart(laptop: Laptop) -> None:
+    laptop.restart()
+    assert await laptop.is_private_on(CAFE)
+    assert await laptop.is_private_on(HOME, CAFE)
+    assert await laptop.is_private_on()
+    with pytest.raises(Conflict):
+        await laptop.homes.set_home(True)
+    assert not await laptop.is_private_on(HOME)
+
+
+async def test_network_without_distinct_name_is_home_only_until_it_is_left(laptop: Laptop) -> None:
+    assert await laptop.is_private_on(NO_ANSWER)
+    await laptop.homes.set_home(True)
+    assert not await laptop.is_private_on(NO_ANSWER)
+    assert await laptop.is_private_on()
+    assert await laptop.is_private_on(NO_ANSWER)
+
+
+async def test_new_node_is_never_private(laptop: Laptop) -> None:
+    laptop.node.local_node.membership = None
+    laptop.restart()
+    assert not await laptop.is_private_on(CAFE)
+
+
+@pytest.mark.parametrize(
+    ("other", "private"), [("member", False), ("stranger", True), ("through a VPN", True), ("travels along", True)]
+)
+async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
+    laptop: Laptop, monkeypatch: pytest.MonkeyPatch, other: str, private: bool
+) -> None:
+    def on_link(_host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwork | None:
+        return None if other == "through a VPN" else next(iter(networks))
+
+    monkeypatch.setattr(home_networks, "network_of", on_link)
+    monkeypatch.setattr(home_networks, "SEARCH_INTERVAL_S", 0.01)
+    site, node = laptop.site, laptop.site.nodes["b"]
+    await site.commit(Register(msgspec.structs.replace(node.me, machine="laptop", port=9)))
+    await laptop.node.local_node._update_membership(api_addresses={node.me.id: node.api_address})
+    laptop.node.discovered.add(node.local_node.announcement())
+    node.home_networks.private = other == "travels along"
+    if other == "stranger":
+        node.local_node.membership = msgspec.structs.replace(WELCOME, key="0bad")
+    assert await laptop.is_private_on(CAFE)
+    async with background_tasks(laptop.homes.run()):
+        await until(
+            lambda: not laptop.homes.private or site.peers.calls.count(("request_proofs", node.api_address)) > 1
+        )
+    assert laptop.homes.private == private
+    assert bool(laptop.node.discovered.nodes()) == (other != "stranger")
+
+
+async def test_machine_is_on_a_network_only_if_the_route_to_it_starts_there() -> None:
+    tunneled = describe((ip_interface("127.0.0.5/8"),), None)
+    assert await asyncio.to_thread(network_of, "127.0.0.2", [tunneled, HOME]) == HOME
+    assert await asyncio.to_thread(network_of, "127.0.0.1", [HOME]) is None, "this machine doesn't count"
