@@ -86,7 +86,7 @@ async def test_removed_leader_transfers_leadership(tmp_path: Path) -> None:
 
         async def gone() -> bool:
             known = [await roles(node) for node in left]
-            return all(sorted(one.values()) == ["leader", "voter"] and old.name not in one for one in known)
+            return all(sorted(one.values()) == ["leader", "learner"] and old.name not in one for one in known)
 
         await until(gone, "two are left, and one of them leads", timeout=20)
 
