@@ -1,6 +1,6 @@
 """A simulated next version of the node, with one more command: `python -m tests.support.next_version …`
 
-The command `shout` renames a member; `POST /shout {"node": …, "name": …}` proposes it. With `"rashly": true`, the node
+The command `shout` limits a member's speed; `POST /shout {"node": …, "limit": …}` proposes it. With `"rashly": true`, the node
 doesn't check that all others support it.
 """
 
@@ -8,17 +8,20 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.member import NodeLimits
 from ariacluster_node.state import commands, state_machine
 from ariacluster_node.state.cluster_state import ClusterState
 
 
 class Shout(msgspec.Struct, frozen=True, tag="shout"):
     node: str
-    name: str
+    limit: int
 
 
 def _shout(state: ClusterState, command: Shout, _at: int) -> commands.Outcome:
-    state.put_member(msgspec.structs.replace(state.members[command.node], name=command.name))
+    state.put_member(
+        msgspec.structs.replace(state.members[command.node], limits=NodeLimits(download_limit=command.limit))
+    )
     return None
 
 
@@ -49,7 +52,7 @@ from ariacluster_node.state.replica import Replica  # noqa: E402
 
 class Order(msgspec.Struct):
     node: str
-    name: str
+    limit: int
     rashly: bool = False
 
 
@@ -60,7 +63,7 @@ async def shout(request: web.Request) -> web.Response:
     if order.rashly:
         replica._check_supported = lambda commands: None
     try:
-        await replica.change(Shout(order.node, order.name))
+        await replica.change(Shout(order.node, order.limit))
     finally:
         replica._check_supported = check.__get__(replica)
     return json_response({"shouted": True})

@@ -354,15 +354,21 @@ class LocalNode:
         """Register again whenever the cluster's record of this node is outdated."""
         last_reason = ""
         while True:
-            await self._record_changed.wait(RETRY_DELAY_S if last_reason else until_next(ADDRESS_INTERVAL_S))
+            await self._record_changed.wait(until_next(ADDRESS_INTERVAL_S))
             await self._observe_machine()
-            is_member = self._registered and self.member.id in self._replica.state.members
-            try:
-                if is_member and not self._is_suspending and not self._is_registered():
+            known = self._replica.state.members.get(self.member.id)
+            if known is None or not self._registered or self._is_suspending:
+                continue
+            # The marker may have changed since the start, and then `SetFolder` has recorded it.
+            self.member = msgspec.structs.replace(self.member, folder_marker=known.folder_marker)
+            if not self._is_registered():
+                try:
                     await self._replica.change(Register(self.member))
-                last_reason = ""
-            except AriaClusterError as error:
-                last_reason = self._log_once(last_reason, error.detail)
+                    last_reason = ""
+                except AriaClusterError as error:
+                    last_reason = self._log_once(last_reason, error.detail)
+                await asyncio.sleep(RETRY_DELAY_S)
+                self._record_changed()
 
     async def _observe_machine(self) -> None:
         """Update `member`: DHCP can change the address at any time, and a desktop seems to be a server until it sleeps."""

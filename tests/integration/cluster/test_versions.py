@@ -15,13 +15,13 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 NEXT = (sys.executable, "-m", "tests.support.next_version")
 
 
-async def names(node: Node) -> set[str]:
-    return {entry["name"] for entry in (await node.get("/nodes"))[1]}
+async def limits(node: Node) -> dict[str, int]:
+    return {entry["name"]: entry["download_limit"] for entry in (await node.get("/nodes"))[1]}
 
 
-async def shout(node: Node, name: str, *, rashly: bool = False) -> tuple[int, Any]:
+async def shout(node: Node, limit: int, *, rashly: bool = False) -> tuple[int, Any]:
     me = (await node.get("/status"))[1]["node"]["id"]
-    return await node.post("/shout", {"node": me, "name": name, "rashly": rashly})
+    return await node.post("/shout", {"node": me, "limit": limit, "rashly": rashly})
 
 
 async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path) -> None:
@@ -30,11 +30,11 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
         for node in pair.nodes:
             status, task = await node.post("/tasks", {"url": f"http://127.0.0.1:9/{node.name}"})
             assert status == 201, task
-        assert (await old.get("/nodes"))[1] and await names(old) == {old.name, new.name}
+        assert await limits(old) == {old.name: 0, new.name: 0}
         versions = (await old.get("/status"))[1]["problems"]
         assert any("different versions (0.1.0 and 0.2.0)" in problem for problem in versions), versions
 
-        status, problem = await shout(new, "renamed")
+        status, problem = await shout(new, 50_000)
         assert (status, problem["code"]) == (409, "unsupported_command")
         assert old.name in problem["detail"], "it names the node to update"
 
@@ -44,10 +44,10 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
             await new.start()
             await new.ready()
         assert (await pair.leader()) is old
-        status, problem = await shout(new, "renamed", rashly=True)
+        status, problem = await shout(new, 50_000, rashly=True)
         assert (status, problem["code"]) == (409, "unsupported_command"), problem
         assert "leader" in problem["detail"]
-        assert await names(new) == {old.name, new.name}
+        assert await limits(new) == {old.name: 0, new.name: 0}
 
         await old.stop()
         old.program = NEXT
@@ -56,15 +56,15 @@ async def test_mixed_versions_use_only_commands_that_both_support(tmp_path: Path
         await pair.whole()
 
         async def understood() -> bool:
-            return (await shout(new, "renamed"))[0] == 200
+            return (await shout(new, 50_000))[0] == 200
 
         await until(understood, "the new command is understood", timeout=10)
         for node in pair.nodes:
 
-            async def renamed(node: Node = node) -> bool:
-                return await names(node) == {old.name, "renamed"}
+            async def is_limited(node: Node = node) -> bool:
+                return await limits(node) == {old.name: 0, new.name: 50_000}
 
-            await until(renamed, f"{node.name} has applied it", timeout=10)
+            await until(is_limited, f"{node.name} has applied it", timeout=10)
 
         late = Node("late", tmp_path, old.cluster)
         await late.start("--no-mdns", "--join", old.address)

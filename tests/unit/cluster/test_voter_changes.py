@@ -10,7 +10,7 @@ from ariacluster.domain.member import MachineKind
 from ariacluster_node.cluster import voter_changes
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.cluster.voter_selection import REPLACE_S, STABLE_S, PeerStatus
-from ariacluster_node.state.commands import Register, Unregister
+from ariacluster_node.state.commands import Register, SetFolder, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import FakeSite, SiteNode, turns, until
 
@@ -352,10 +352,12 @@ async def test_woken_node_registers_with_its_new_kind(monkeypatch: pytest.Monkey
             await sleeper.voter_changes.release_vote(suspends=True)
             await until(lambda: voting(site) == "m")
             assert not leader.node_status.view(sleeper.me.id).online, "it gets no more tasks"
+            await site.commit(SetFolder(sleeper.me.id, "new disk", False))
             monkeypatch.setattr(sleeper.local_node, "_current_kind", lambda: "desktop")
             sleeper.local_node.set_suspending(False)
             await until(lambda: voting(site) == "mno", within_s=1)
-        assert leader.replica.state.members[sleeper.me.id].machine == "desktop"
+        member = leader.replica.state.members[sleeper.me.id]
+        assert (member.machine, member.folder_marker) == ("desktop", "new disk")
 
 
 @pytest.mark.parametrize(("machine", "crashed"), [("server", True), ("laptop", False)])
