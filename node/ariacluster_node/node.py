@@ -395,6 +395,8 @@ class Node:
         if not self._prints_events:
             self._prints_events = True
             self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
+            services = self._wiring.services
+            terminal_messages.print_standalone(services.replica, lambda: services.cluster_status.status().problems)
 
 
 def _bound_address(listener: socket.socket) -> str:

@@ -1,7 +1,8 @@
 """Messages for a person who starts a node in a terminal: where to open it, then one line per event."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from datetime import datetime
 from pathlib import Path
 
 from ariacluster.domain.event_kinds import Kind
@@ -10,6 +11,7 @@ from ariacluster.messages import to_text
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.events.history_query import event_message
 from ariacluster_node.state.history import Entry
+from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.logs import printable
 
@@ -17,7 +19,7 @@ HIDDEN = frozenset({Kind.TASK_ASSIGNED, Kind.TASK_EDITED, Kind.LEADER_ELECTED})
 """Events that nobody has to know about."""
 
 LOGGED = frozenset({Kind.NODE_PROBLEM, Kind.NODE_ARIA2_CRASHED, Kind.MAJORITY_LOST})
-"""Events that the affected node has already shown as a warning."""
+"""Events that the affected node has already shown."""
 
 
 def is_used(settings: Settings) -> bool:
@@ -46,6 +48,21 @@ def print_events(entries: Sequence[Entry], node_id: str) -> None:
         if entry.kind in LOGGED and entry.node == node_id:
             continue
         write(f"{to_datetime(entry.at).astimezone():%H:%M:%S}  {to_text(event_message(entry))}\n")
+
+
+def print_standalone(replica: Replica, problems: Callable[[], list[str]]) -> None:
+    """From now on, say when the node starts and stops working on its own. The first of the `problems` has the reason."""
+    was_standalone = False
+
+    def check(_: object = None) -> None:
+        nonlocal was_standalone
+        if replica.standalone != was_standalone:
+            was_standalone = replica.standalone
+            text = problems()[0] if was_standalone else "This node is back in the cluster."
+            write(f"{datetime.now().astimezone():%H:%M:%S}  {text}\n")
+
+    replica.watch(check)
+    check()
 
 
 def write(text: str) -> None:

@@ -294,7 +294,7 @@ class LocalNode:
         self._last_leader = status.leader
         leader = self.leader()
         if status.leader is None:
-            log.warning("no leader", term=status.term)
+            log.info("no leader", term=status.term)
         else:
             log.info(
                 "leader changed", node=leader.name if leader else status.leader, term=status.term, me=status.is_leader

@@ -155,7 +155,9 @@ class _Decision:
                 continue
             silent = view.silent_for if view and view.silent_for else 0.0
             reason = "released.left"
-            if view:
+            if view and view.member.absence != "offline":
+                reason = message("released.absent", node=view.member.name, status=f"absence.{view.member.absence}")
+            elif view:
                 reason = message("released.silent", node=view.member.name, seconds=round(silent))
             for task in self._state.assigned_to(node):
                 with self._guard(task.id):

@@ -102,7 +102,7 @@ class TaskScheduler:
                         why=to_text(command.reason),
                     )
                 case Release():
-                    log.warning(
+                    log.info(
                         "released",
                         task=command.task,
                         attempt=command.attempt,

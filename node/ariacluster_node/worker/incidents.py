@@ -79,7 +79,7 @@ class Incidents:
         can_tell = replica.status and me in replica.status.voters and replica.state.members[me].machine != "laptop"
         lost = replica.quorum_lost() if can_tell else ""
         if lost and Kind.MAJORITY_LOST not in self._ongoing:
-            log.warning("majority lost", reason=to_text(lost))
+            log.info("majority lost", reason=to_text(lost))
         self._track(lost, Kind.MAJORITY_LOST, Kind.MAJORITY_RESTORED)
 
     def _problem(self) -> str:

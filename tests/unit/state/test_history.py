@@ -76,7 +76,7 @@ def test_task_lifecycle_is_recorded() -> None:
     ]
     known(Assign("t", 2, "b", "bob: free"), Start("t", 2))
     assert known(Release("t", 2, "Released: bob has not responded for 21 s.", 21_000)) == [
-        "file.iso was released from bob, which is offline: Released: bob has not responded for 21 s."
+        "file.iso was released from bob: Released: bob has not responded for 21 s."
     ]
     assert known(Assign("t", 3, "a", "ann"), Release("t", 3, "Released: busy.", only_if_idle=True))[1:] == [
         "file.iso was released from ann: Released: busy."

@@ -55,7 +55,7 @@ def problems(status: StatusResource, nodes: Mapping[str, NodeResource]) -> list[
     pairs = zip(status.problems, codes, strict=True)
     found = [_reported(text, code, nodes) for text, code in pairs if not code.startswith(SELF_HEALING)]
     if found and (status.cluster.works_alone or status.cluster.private):
-        found[0] |= {"tone": "plain", "icon": "info"}
+        found[0] |= {"tone": "plain", "icon": "info", "to": None}
     return found
 
 

@@ -44,12 +44,12 @@ export default {
       const absent = Object.values(state.nodes).filter((one) => one.status === "offline");
       const texts = [n === all ? t("header.all_online", { n }) : t("header.online", { n, all })];
       if (absent.length === 1)
-        return [...texts, t("header.absent", { node: absent[0].name, status: absenceOf(absent[0].id) })];
-      for (const reason of ["asleep", "stopped"]) {
+        texts.push(t("header.absent", { node: absent[0].name, status: absenceOf(absent[0].id) }));
+      for (const reason of absent.length > 1 ? ["asleep", "stopped"] : []) {
         const count = absent.filter((one) => one.shown_status === reason).length;
         if (count) texts.push(t(`header.${reason}`, { n: count }));
       }
-      return texts;
+      return state.phone ? texts.slice(-1) : texts;
     },
     problemRows() {
       if (this.isLost) return [];
