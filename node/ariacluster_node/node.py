@@ -69,6 +69,7 @@ class Node:
         self._failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Set to the reason when Raft fails."""
         self._prints_events = False
+        self._said_standalone = False
 
     async def start(self) -> None:
         """Start everything that does not need a cluster. Raise `StartFailed` if this node cannot work.
@@ -251,6 +252,8 @@ class Node:
         )
         self._wiring.replica.knows_time.clear()
         logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
+        if terminal_messages.is_used(settings):
+            self._wiring.replica.watch(self._print_standalone)
 
     async def _start_api(self) -> None:
         if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
@@ -387,16 +390,23 @@ class Node:
             downloads = str(settings.download_folder)
             log.info("node started", cluster=settings.cluster, api=f"http://{me.api_address}", downloads=downloads)
             return
+        if self._prints_events:
+            return
         terminal_messages.write(
             terminal_messages.start_message(
                 me, settings.cluster, leader.name if leader else "", settings.download_folder
             )
         )
-        if not self._prints_events:
-            self._prints_events = True
-            self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
-            services = self._wiring.services
-            terminal_messages.print_standalone(services.replica, lambda: services.cluster_status.status().problems)
+        self._prints_events = True
+        self._wiring.services.history.watch(lambda entries: terminal_messages.print_events(entries, me.id))
+
+    def _print_standalone(self, _: object) -> None:
+        """Say when the node starts or stops working on its own. If it starts that way, it is ready without a leader."""
+        if (standalone := self._wiring.replica.standalone) != self._said_standalone:
+            self._said_standalone = standalone
+            self._log_started()
+            problems = self._wiring.services.cluster_status.status().problems
+            terminal_messages.print_now(problems[0] if standalone else "This node is back in the cluster.")
 
 
 def _bound_address(listener: socket.socket) -> str:

@@ -1,7 +1,7 @@
 """Messages for a person who starts a node in a terminal: where to open it, then one line per event."""
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 
@@ -11,7 +11,6 @@ from ariacluster.messages import to_text
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.events.history_query import event_message
 from ariacluster_node.state.history import Entry
-from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.logs import printable
 
@@ -50,19 +49,9 @@ def print_events(entries: Sequence[Entry], node_id: str) -> None:
         write(f"{to_datetime(entry.at).astimezone():%H:%M:%S}  {to_text(event_message(entry))}\n")
 
 
-def print_standalone(replica: Replica, problems: Callable[[], list[str]]) -> None:
-    """From now on, say when the node starts and stops working on its own. The first of the `problems` has the reason."""
-    was_standalone = False
-
-    def check(_: object = None) -> None:
-        nonlocal was_standalone
-        if replica.standalone != was_standalone:
-            was_standalone = replica.standalone
-            text = problems()[0] if was_standalone else "This node is back in the cluster."
-            write(f"{datetime.now().astimezone():%H:%M:%S}  {text}\n")
-
-    replica.watch(check)
-    check()
+def print_now(text: str) -> None:
+    """Print something that is not in the history, in the form of an event."""
+    write(f"{datetime.now().astimezone():%H:%M:%S}  {text}\n")
 
 
 def write(text: str) -> None:
