@@ -8,7 +8,8 @@ import time
 import pytest
 
 from .mutations import MUTATIONS
-from .rounds import Broken, Round
+from .rounds import Round
+from .timeline import Broken
 
 
 def main() -> int:

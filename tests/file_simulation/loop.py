@@ -72,18 +72,18 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def __init__(self, rng: random.Random) -> None:
         super().__init__()
         self._rng = rng
-        self._now = 0.0
+        self.now = 0.0
         self._turns = 0
         self._selector = self
 
     def time(self) -> float:
-        return self._now
+        return self.now
 
     def select(self, timeout: float | None) -> list[object]:
         assert timeout is not None, "everything waits for ever"
         self._turns = 0 if timeout else self._turns + 1
         assert self._turns < MAX_TURNS, "a busy loop"
-        self._now += timeout and timeout + 1e-7  # beyond rounding errors
+        self.now += timeout and timeout + 1e-7  # beyond rounding errors
         return []
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
@@ -111,7 +111,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 if not future.done():
                     future.set_result(result)
 
-        begin = max(self._now, process.hangs_until if process else 0)
+        begin = max(self.time(), process.hangs_until if process else 0)
         self.call_at(begin + self._rng.uniform(0, 0.4 if process and process.is_slow else 0.004), run)
         return future
 

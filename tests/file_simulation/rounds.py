@@ -6,15 +6,11 @@ import secrets
 import sys
 import tempfile
 import time
-import traceback
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
-import structlog
 
 from ariacluster.domain.task import FINAL, CopyState, TaskState
 from ariacluster_node.state.commands import Proposal, Remove, ReportCopy
@@ -24,8 +20,9 @@ from ariacluster_node.storage import download_folder
 from . import checks
 from .cluster import Cluster, Machine
 from .disks import ARRIVAL_S, BLOCK_BYTES, USB, Disks, Folder
-from .loop import EPOCH_S, PROCESS, VirtualLoop
+from .loop import VirtualLoop
 from .steps import Steps, probes
+from .timeline import Broken, Timeline
 
 QUIET_S, MAX_SETTLING_S = 12, 300
 """The first is longer than every pause of a node."""
@@ -45,22 +42,15 @@ _SMALL = {
 """With these limits, a few hundred bytes are a large file, and a round settles soon."""
 
 
-class Broken(AssertionError):
-    """A promise was broken."""
-
-
-class Round:
+class Round(Timeline):
     """`script`: the names of steps to repeat; by default, the seed chooses them."""
 
     def __init__(self, seed: int, steps: int = 60, script: Sequence[str] = ()) -> None:
-        self.seed = seed
-        self.timeline: list[str] = []
         self._steps, self._script = steps, script
         self._rng = random.Random(seed)
-        self._loop = VirtualLoop(random.Random(self._rng.random()))
+        super().__init__(seed, VirtualLoop(random.Random(self._rng.random())))
         self._asked_at: dict[tuple[str, str], float] = {}
         """When the job of a copy has last changed, by task and marker."""
-        self._broken: asyncio.Future[str] = self._loop.create_future()
 
     def play(self) -> None:
         """Raise `Broken` with the first promise that was broken."""
@@ -77,17 +67,6 @@ class Round:
             runner.run(self._play_until_broken())
         if self._broken.done():
             raise Broken(f"seed {self.seed}: {self._broken.result()}")
-
-    def note(self, what: str) -> None:
-        if not self._broken.done():
-            self.timeline.append(
-                f"{self._loop.time():8.3f} {process.name if (process := PROCESS.get()) else '-'} {what}"
-            )
-
-    def fail(self, promise: str) -> None:
-        self.note(f"BROKEN: {promise}")
-        if not self._broken.done():
-            self._broken.set_result(promise)
 
     async def _play_until_broken(self) -> None:
         playing = asyncio.create_task(self._play())
@@ -158,10 +137,7 @@ class Round:
             self.fail(f"a job has ended without its files: {report.task} in {folder.name}")
 
     def _simulate(self, patch: pytest.MonkeyPatch) -> None:
-        now = self._loop.time
-        patch.setattr(time, "time", lambda: EPOCH_S + now())
-        patch.setattr(time, "time_ns", lambda: EPOCH_S * 10**9 + int(now() * 1e9))
-        patch.setattr(time, "monotonic", now)
+        self._simulate_time(patch)
         patch.setattr(secrets, "_sysrand", random.Random(self._rng.random()))
         patch.setattr(download_folder, "_is_other_disk", lambda _above, folder: folder.name == USB)
         for name, module in list(sys.modules.items()):
@@ -170,24 +146,3 @@ class Round:
                     patch.setattr(module, limit, _SMALL[limit])
         self._disks.watch(patch)
         self._loop.set_exception_handler(self._on_exception)
-
-    @contextmanager
-    def _logs(self) -> Iterator[None]:
-        def record(logger: object, level: str, event: Mapping[str, Any]) -> Any:
-            self._on_log(logger, level, event)
-            raise structlog.DropEvent
-
-        processors = structlog.get_config()["processors"]  # changed in place, because loggers may have cached it
-        before, processors[:] = processors[:], [structlog.processors.format_exc_info, record]
-        try:
-            yield
-        finally:
-            processors[:] = before
-
-    def _on_exception(self, _loop: object, context: dict[str, Any]) -> None:
-        self.fail(f"{context['message']}\n{''.join(traceback.format_exception(context.get('exception')))}")
-
-    def _on_log(self, _logger: object, level: str, event: Mapping[str, Any]) -> None:
-        if (process := PROCESS.get()) is None or process.is_alive:
-            line = " ".join(f"{key}={value}" for key, value in event.items())
-            self.fail(f"a node has logged an error: {line}") if level in ("error", "exception") else self.note(line)

@@ -3,7 +3,8 @@
 import pytest
 
 from .mutations import MUTATIONS
-from .rounds import Broken, Round
+from .rounds import Round
+from .timeline import Broken
 
 SEEDS = range(1, 26)
 

@@ -1,0 +1,1 @@
+"""A simulation of homes whose machines sleep, stop and crash. See README.md."""

@@ -1,0 +1,284 @@
+"""Machines that run the real node, from its start to its stop. The network, aria2, threads and clocks are simulated."""
+
+import asyncio
+import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+
+from ariacluster.domain.member import Member
+from ariacluster_node.aria2.interface import Job
+from ariacluster_node.cluster.clock import ClusterClock
+from ariacluster_node.cluster.data_folder import DataFolder, _SavedMembership
+from ariacluster_node.node import Node
+from ariacluster_node.raft.core_interfaces import Status
+from ariacluster_node.raft.thread import RaftThread
+from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.storage.interface import StagedFile
+from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.wiring import Adapters, Wiring
+from tests.file_simulation.loop import PROCESS
+from tests.support.control_file import control_file
+from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.machine import FakeMachine
+from tests.support.fakes.notification_sender import FakeNotificationSender
+from tests.support.fakes.origin_probe import FakeOriginProbe
+from tests.support.fakes.site import WELCOME
+from tests.support.raft.power import Killed, PowerDisk
+
+from .loop import SleepingProcess
+from .network import Peers, Sockets
+
+if TYPE_CHECKING:
+    from .rounds import Round
+
+SLOTS, PIECES, PIECE_BYTES, NODE_TIMEOUT_S = 3, 4, 1024, 12.0
+
+INHIBIT_S = 5
+"""logind delays a suspend for at most this long."""
+
+
+class Machine:
+    """A computer of this `kind`. It reaches the machines in the same `network`. `node` is None while no node runs."""
+
+    def __init__(self, home: "Round", name: str, kind: Any, folder: Path) -> None:
+        self.home, self.name, self.kind, self.folder = home, name, kind, folder
+        self.id = name * 16 if name < "g" else "9" * 16
+        self.network = 0
+        self.log_disk = PowerDisk(random.Random(home.latency()))
+        self.node: HomeNode | None = None
+        self.asleep_since: float | None = None
+
+    @property
+    def running(self) -> "HomeNode":
+        assert self.node is not None
+        return self.node
+
+    @property
+    def is_up(self) -> bool:
+        """Whether it is awake, and its node is neither starting nor stopping."""
+        node = self.node
+        return bool(node and node.wiring.replica.status and self.asleep_since is None and not node.is_leaving)
+
+    def reaches(self, other: "Machine") -> bool:
+        return self.network == other.network and self.asleep_since is None and other.asleep_since is None
+
+    def start(self) -> None:
+        """Start the node, or wake the machine."""
+        if self.node is None:
+            self.node = HomeNode(self)
+        elif self.asleep_since is not None:
+            self.home.loop.wake(self.node.process, self.home.loop.now - self.asleep_since)
+            self.asleep_since = None
+            self.node.is_leaving = False
+
+    async def stop(self) -> None:
+        node = self.running
+        node.is_leaving = True
+        node.main.cancel()
+        await asyncio.wait([node.main])
+        node.process.kill()
+
+    async def suspend(self) -> None:
+        """Sleep after logind's announcement."""
+        node = self.running
+        node.is_leaving = True
+        await asyncio.wait([node.process.spawn(node.before_sleep())], timeout=INHIBIT_S)
+        self.sleep()
+        self.home.loop.call_soon(node.after_wake, context=node.process.context)
+
+    def sleep(self) -> None:
+        if self.node:
+            self.asleep_since, self.node.process.held = self.home.loop.now, []
+
+    def crash(self, *, silently: bool = False) -> None:
+        """Kill the node. Its peers see their connections close, unless the power fails."""
+        if node := self.node:
+            self.start()
+            for stream in node.sockets.streams if node.sockets and not silently else ():
+                stream.close()
+            node.process.kill()
+            if silently:
+                self.log_disk.cut_power()
+                self.log_disk.kill()
+
+
+class HomeNode(Node):
+    """One run of a machine's node."""
+
+    before_sleep: Callable[[], Any]
+    after_wake: Callable[[], None]
+
+    def __init__(self, machine: Machine) -> None:
+        data, downloads = machine.folder / "data", machine.folder / "downloads"
+        data.mkdir(parents=True, exist_ok=True)
+        settings = Settings(
+            data=str(data), dir=str(downloads), allow_local=True, node_timeout=NODE_TIMEOUT_S, machine=machine.kind
+        )
+        super().__init__(settings, cast(Any, SimpleNamespace(status=lambda _: None)))
+        self.machine, self.home = machine, machine.home
+        self.process = SleepingProcess(machine.name, self._on_kill)
+        self.sockets: Sockets | None = None
+        self.is_leaving = False
+        self.peers = self._peer_client = Peers(self)  # type: ignore[assignment]
+        self.peers.unreachable = cast(Any, self)
+        self.downloader = _Downloader(self)
+        self._node_id, self._admission, self._peer_addresses = machine.id, cast(Any, None), PeerAddresses()
+        self._consensus_socket = cast(Any, SimpleNamespace(fileno=lambda: 0, getsockname=lambda: ("", 8001)))
+        self._data_folder = DataFolder(data)
+        self._storage = LocalDownloadStorage(downloads, machine.id, data, machine.name)
+        self._storage._folder.problem()  # which finds the marker
+        adapters = Adapters(
+            clock=ClusterClock(_Clock(self.process)),
+            downloader=self.downloader,
+            storage=self._storage,
+            stored_files=self._storage.files,
+            data_folder=self._data_folder,
+            peer_client=self.peers,
+            peer_addresses=self._peer_addresses,
+            discovery=None,
+            origin_probe=FakeOriginProbe(),
+            notification_sender=FakeNotificationSender(),
+            cluster_key=lambda: bytes.fromhex(WELCOME.key),
+            create_machine=lambda _: FakeMachine(),
+            current_address=None,
+        )
+        me = Member(
+            id=machine.id,
+            name=machine.name,
+            address=machine.name,
+            port=8000,
+            raft_address=f"{machine.name}:8001",
+            slots=SLOTS,
+            version="0.1.0",
+            machine=machine.kind,
+            command_version=COMMAND_VERSION,
+            folder_marker=self._storage.files.folder,
+        )
+        # The first machine creates the log, and has admitted the others.
+        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
+        saved = self._data_folder._load("membership.json", _SavedMembership)
+        self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
+        self.wiring.replica.knows_time.clear()
+        self.main = self.process.spawn(self.run())
+
+    def __contains__(self, address: str) -> bool:
+        """Return whether reports to this address are lost."""
+        return not (self.process.is_alive and self.machine.reaches(self.home.machines[address[0]]))
+
+    async def run(self) -> None:
+        await self.downloader.start()
+        await self._watch_sleep()
+        try:
+            await self._run_in_clusters()
+        except Exception as error:
+            if self.process.is_alive:
+                self.home.fail(f"a node has ended: {error!r}")
+
+    def _log_started(self) -> None:
+        """There is no terminal."""
+
+    def _on_kill(self) -> None:
+        self.machine.node = self.sockets = None
+        self.machine.log_disk.kill()
+        for other in self.home.machines.values():
+            if other.node:
+                other.node.peers.disconnect(self.wiring.me.api_address)
+        self.home.loop.call_soon(self._storage.close)
+
+
+class InlineRaftThread(RaftThread):
+    """Runs on the node's own loop, and writes without delay."""
+
+    async def start(self) -> None:
+        self.node = current_node()
+        self._writer = cast(Any, SimpleNamespace(submit=lambda run, write: run(write), shutdown=lambda: None))
+        self.node.machine.log_disk.restart()
+        self._task = asyncio.create_task(self._main())
+        await asyncio.wrap_future(self._started)
+
+    async def _main(self) -> None:
+        with suppress(Killed):
+            await super()._main()
+
+    async def stop(self) -> None:
+        self.do(self._end)
+        await asyncio.wait([self._task])
+
+    def _tick(self) -> None:
+        if self.node.process.is_alive:
+            super()._tick()
+
+    def _fail(self, error: BaseException) -> None:
+        self.node.home.fail(f"Raft has failed: {error!r}")
+
+    def apply(self, entries: Any) -> None:
+        for index, payload in entries:
+            self.node.home.checks.on_entry(index, payload)
+        super().apply(entries)
+
+    def changed(self, status: Status) -> None:
+        self.node.home.checks.on_status(self.node.machine, status)
+        super().changed(status)
+
+
+async def watch_sleep(before_sleep: Callable[[], Any], after_wake: Callable[[], None]) -> None:
+    """Replaces logind."""
+    current_node().before_sleep, current_node().after_wake = before_sleep, after_wake
+
+
+def current_node() -> HomeNode:
+    return cast(Any, PROCESS.get())._on_kill.__self__  # type: ignore[no-any-return]
+
+
+class _Clock:
+    def __init__(self, process: SleepingProcess) -> None:
+        self._process = process
+
+    def now(self) -> int:
+        return int(time.time() * 1000)
+
+    def monotonic(self) -> float:
+        return cast(Any, asyncio.get_running_loop()).now - self._process.slept_s  # type: ignore[no-any-return]
+
+    boot_time = now
+
+
+class _Downloader(FakeDownloader):
+    """Writes a piece a second, and continues after those that it finds. The last piece of a long download has to wait."""
+
+    def __init__(self, node: HomeNode) -> None:
+        super().__init__(slots=SLOTS)
+        self._node = node
+        self.on_add: Callable[[Job], Any] = lambda job: node.process.spawn(self._download(job))
+
+    def active(self) -> list[str]:
+        return [gid for gid, download in self._downloads.items() if download.status == "active"]
+
+    async def _download(self, job: Job) -> None:
+        home, machine, total = self._node.home, self._node.machine, PIECES * PIECE_BYTES
+        file, control = job.folder / job.gid, job.folder / f"{job.gid}.aria2"
+        pieces = file.stat().st_size // PIECE_BYTES if control.exists() else 0
+        home.checks.on_download(machine, job.gid, pieces)
+        while pieces < PIECES:
+            await asyncio.sleep(1)
+            if self.jobs.get(job.gid) is not job or not self._node.process.is_alive:
+                return
+            if job.gid in self.active() and (pieces < PIECES - 1 or job.gid not in home.long_downloads):
+                pieces += 1
+                file.write_bytes(job.gid.encode() * (pieces * PIECE_BYTES // len(job.gid)))
+                control.write_bytes(control_file(total, piece=PIECE_BYTES, have=tuple(range(pieces))))
+                self.progress(job.gid, pieces * PIECE_BYTES, total)
+                task = self._node.wiring.replica.state.tasks.get(job.gid)
+                # Bytes count once the table says where they are, and until they are published.
+                home.checks.pieces[machine.id, job.gid] = pieces % PIECES if task and task.data_node else 0
+        control.unlink()
+        self._set(job.gid, files=(StagedFile(job.gid, job.gid),))
+        self.complete(job.gid, total)

@@ -1,0 +1,93 @@
+"""Mutations that each take one safeguard out of a function of the node. The simulation must notice all of them."""
+
+from ariacluster_node.cluster import voter_selection
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.voter_changes import VoterChanges
+from ariacluster_node.raft import voter_configuration
+from ariacluster_node.scheduler import decisions
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster_node.standalone.service import Standalone
+from ariacluster_node.state import cluster_commands
+from ariacluster_node.worker.worker import Worker
+from tests.file_simulation.mutations import Mutation
+
+MUTATIONS = {
+    "majority": Mutation(
+        voter_configuration.majority,
+        "return ",
+        "return 1 or ",
+        "two leaders|logs differ",
+        "sssss split wait add add split wait add add",
+    ),
+    "one-voter-of-two": Mutation(voter_selection.voter_count, "return 1", "return nodes", "2 voters instead", "sl add"),
+    "vote-on-server": Mutation(
+        voter_selection._single_voter, "_ABSENCE[s.machine], ", "", "not on the server", "ls add"
+    ),
+    "crashed-voters-count": Mutation(
+        voter_selection._wanted_count, "min(crashed, present - 1)", "0", "a crash has shrunk", "sss crash wait"
+    ),
+    "release-vote": Mutation(
+        VoterChanges.release_vote, "if status is None", "if True", "last machine has no leader", "sss leave_in_turn"
+    ),
+    "silent-sleep": Mutation(
+        VoterChanges._assess,
+        "machine=member.machine if member else ",
+        "machine=",
+        "last machine has no leader",
+        "sll sleep:b wait sleep:c lead:a",
+    ),
+    "register-after-sleep": Mutation(
+        LocalNode.set_suspending, "= is_suspending", "= True", "1 voters instead", "sdl suspend:c"
+    ),
+    "standalone": Mutation(
+        Standalone.run, "await self._begin()", "pass", "a download was refused", "sl crash:a add:b wait wait"
+    ),
+    "local-scheduler": Mutation(
+        decisions.decide_alone, "MAX_COMMANDS", "0", "is stuck on", "sl crash:a wait add:b wait wait wait"
+    ),
+    "journal": Mutation(
+        Standalone.apply, "await self._save()", "pass", "download is lost", "sl cut:b wait add:b add:b crash:b"
+    ),
+    "own-tasks-only": Mutation(
+        LocalTable.is_own,
+        "return ",
+        "return True or ",
+        "a minority has taken over",
+        "sl add:a pause:a cut:b wait resume:b wait",
+    ),
+    "repeated-requests": Mutation(
+        hand_over_commands,
+        "yield from change.requests",
+        "pass",
+        "a pause is lost|a completed task is",
+        "ss add add add add cut:b wait pause:b pause:b pause:b pause:b wait wait",
+    ),
+    "completed-alone": Mutation(
+        LocalTable._request_of,
+        "isinstance(command, Complete)",
+        "False",
+        "a completed task is",
+        "ss add add add add add add cut:b pause:a pause:a pause:a pause:a pause:a pause:a wait",
+    ),
+    "removals": Mutation(
+        hand_over_commands,
+        "if own is None:",
+        "if own is None:\n        return",
+        "is back",
+        "ss add add cut:b wait remove:b remove:b remove:b",
+    ),
+    "tombstones": Mutation(
+        cluster_commands._import_task,
+        "command.imported.id in state.removed_ids",
+        "False",
+        "a removed task is back",
+        "ss add add add add cut:b remove:a remove:a remove:a wait pause:b pause:b pause:b",
+    ),
+    "staging-waits-for-journal": Mutation(
+        Worker._refresh_folders,
+        "self._replica.has_own_tasks",
+        "True",
+        "has lost its bytes",
+        "sl cut:b wait add:b add:b add:b wait crash:b start:b wait",
+    ),
+}

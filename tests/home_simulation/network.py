@@ -1,0 +1,123 @@
+"""The LAN: byte streams for Raft, and the requests and reports between nodes."""
+
+import asyncio
+import collections
+from collections.abc import Callable
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
+
+from ariacluster.domain.errors import Unavailable
+from ariacluster_node.raft.transport.connection import StreamHandler
+from ariacluster_node.raft.transport.sockets import DIAL_TIMEOUT_S, Acceptor
+from tests.support.fakes.peer_client import FakePeerClient
+
+if TYPE_CHECKING:
+    from .machine import HomeNode
+
+RETRANSMIT_S = 0.25
+
+
+class Sockets:
+    """Replaces the `Sockets` of a node's Raft thread."""
+
+    def __init__(self, node: "HomeNode", on_work: Callable[[], None]) -> None:
+        self.node, self._on_work = node, on_work
+        self.links: Acceptor
+        self.streams: list[_Stream] = []
+
+    def attach(self, links: Acceptor) -> None:
+        self.links = links
+
+    async def start(self, _listening: object) -> None:
+        self.node.sockets = self
+
+    async def close(self) -> None:
+        self.node.sockets = None
+        for stream in self.streams:
+            stream.close()
+
+    def dial(self, address: str, handler: StreamHandler) -> None:
+        self.node.process.spawn(self._connect(address, handler))
+
+    def handle(self, event: Callable[..., None], *arguments: object) -> None:
+        """Pass an event to the node, as soon as it is awake."""
+
+        def run() -> None:
+            if self.node.sockets is self:
+                event(*arguments)
+                self._on_work()
+
+        self.node.home.loop.call_soon(run, context=self.node.process.context)
+
+    async def _connect(self, address: str, handler: StreamHandler) -> None:
+        try:
+            other = (await self.node.peers.reach(address, DIAL_TIMEOUT_S)).sockets
+        except Unavailable:
+            other = None
+        if other is None:
+            self.handle(handler.failed)
+            return
+        near, far = _Stream(self), _Stream(other)
+        near.other, far.other, near.handler = far, near, handler
+        other.handle(lambda: setattr(far, "handler", other.links.accepted(far, self.node.machine.name)))
+        self.handle(handler.opened, near)
+
+
+class _Stream:
+    """One end of a connection. As with TCP, bytes wait while there is no path. None in `_queue` ends the stream."""
+
+    unsent = 0
+    other: "_Stream"
+    handler: StreamHandler
+
+    def __init__(self, sockets: Sockets) -> None:
+        self._sockets, self._home = sockets, sockets.node.home
+        self._queue: collections.deque[bytes | None] = collections.deque()
+        self._is_closed = False
+        sockets.streams.append(self)
+
+    def write(self, data: bytes | None) -> None:
+        if not self._is_closed and self._sockets.node.process.is_alive:
+            if not self._queue:
+                self._home.loop.call_later(self._home.latency(), self._deliver, context=Context())
+            self._queue.append(data)
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._queue.clear()
+            self.write(None)
+            self._is_closed = True
+
+    def _deliver(self) -> None:
+        if self._sockets.node.machine.reaches(self.other._sockets.node.machine):
+            while self._queue:
+                self.other._sockets.handle(self.other._receive, self._queue.popleft())
+        elif not self.other._is_closed and not self._is_closed:
+            self._home.loop.call_later(RETRANSMIT_S, self._deliver, context=Context())
+
+    def _receive(self, data: bytes | None) -> None:
+        if not self._is_closed:
+            self.handler.lost() if data is None else self.handler.received(data)
+
+
+class Peers(FakePeerClient):
+    """One node's view of the others' APIs."""
+
+    def __init__(self, node: "HomeNode") -> None:
+        super().__init__()
+        self._node = node
+
+    async def reach(self, address: str, timeout_s: float) -> "HomeNode":
+        """Return the node at this address. A machine that sleeps or is cut off doesn't even refuse the connection."""
+        node, other = self._node, self._node.home.machines[address[0]]
+        await asyncio.sleep(node.home.latency())
+        for _ in range(int(timeout_s)):
+            if node.process.is_alive and node.machine.reaches(other):
+                if other.node is None:
+                    break
+                return other.node
+            await asyncio.sleep(1)
+        raise Unavailable(f"{address} does not answer.")
+
+    async def _call(self, name: str, api_address: str) -> Any:
+        return (await self.reach(api_address, 2)).wiring

@@ -1,0 +1,260 @@
+"""One round: a seed chooses the machines and a series of steps. Then everything heals, and must settle."""
+
+import asyncio
+import os
+import random
+import tempfile
+from collections.abc import Sequence
+from contextvars import Context
+from functools import partial
+from pathlib import Path
+
+import pysyncobj.syncobj
+import pytest
+
+from ariacluster.domain.errors import AriaClusterError, UnknownOutcome
+from ariacluster.domain.task import TaskState
+from ariacluster.protocol.requests import TaskCreate
+from ariacluster_node import node as node_module
+from ariacluster_node.raft import consensus, thread
+from ariacluster_node.system import logind
+from tests.file_simulation.timeline import Broken, Timeline
+
+from .checks import Checks
+from .loop import SleepingLoop, run_unless_asleep
+from .machine import HomeNode, InlineRaftThread, Machine, current_node, watch_sleep
+from .network import Sockets
+
+KINDS = {"s": "server", "d": "desktop", "l": "laptop"}
+
+SIZES = (1, 2, 2, 2, 3, 3, 3, 4, 4, 5, 6, 7)
+
+STEPS = {
+    "add": 8, "pause": 3, "resume": 2, "remove": 2, "start": 6, "stop": 2, "suspend": 2, "sleep": 2, "crash": 2,
+    "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
+}  # fmt: skip
+"""The methods of `Round` that a seed chooses from, with their weights."""
+
+MAX_SETTLING_S = 120
+
+UNANNOUNCED_S = 8
+"""Time for the others to notice that a machine sleeps, and to change the voters."""
+
+COMPACT_ENTRIES = 40
+"""So few that a node that returns often gets a snapshot."""
+
+
+class Round(Timeline):
+    """`script`: the machines by the first letters of their kinds, then steps with an optional machine, as in
+    `sl sleep:b add:a`. By default, the seed chooses them."""
+
+    def __init__(self, seed: int, steps: int = 40, script: Sequence[str] = ()) -> None:
+        rng = self._rng = random.Random(seed)
+        self.loop = SleepingLoop(random.Random(rng.random()))
+        super().__init__(seed, self.loop)
+        self._kinds = script[0] if script else rng.choices(rng.choice(("s", "sdl", "sdl", "dl")), k=rng.choice(SIZES))
+        self._script = script[1:] or rng.choices(list(STEPS), list(STEPS.values()), k=steps)
+        self._pauses_s = (0.05,) if script[1:] else (0.03, 0.03, 0.3, 1, 4)
+        self.latency = partial(random.Random(rng.random()).uniform, 0.0002, rng.choice((0.001, 0.02)))
+        self.machines: dict[str, Machine] = {}
+        self.long_downloads: set[str] = set()
+        """These can't finish until everything has healed, so that a lost pause or lost bytes show."""
+        self.checks = Checks(self)
+        self._victims: dict[str, Machine] = {}
+        """The machines that crash at the next commit of a kind."""
+        self._changed_alone: dict[str, Machine] = {}
+
+    def play(self) -> None:
+        """Raise `Broken` with the first promise that was broken."""
+        with (
+            tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as top,
+            pytest.MonkeyPatch.context() as patch,
+            self._logs(),
+            asyncio.Runner(loop_factory=lambda: self.loop) as runner,
+        ):
+            for name, kind in zip("abcdefg", self._kinds, strict=False):
+                self.machines[name] = Machine(self, name, KINDS[kind], Path(top).resolve() / name)
+            self._simulate(patch)
+            runner.run(self._play_until_broken())
+        if self._broken.done():
+            raise Broken(f"seed {self.seed}: {self._broken.result()}")
+
+    def on_commit(self, what: str) -> None:
+        if machine := self._victims.pop(what, None):
+            self.note(f"STEP {machine.name} is about to crash")
+            self.loop.call_later(self._rng.choice((0, 0.002, 0.02)), machine.crash, context=Context())
+
+    # The steps. Each gets a machine that is up, except for `start`.
+
+    async def add(self, machine: Machine) -> None:
+        task_id = self._rng.randbytes(8).hex()
+        if self._rng.random() < 0.6:
+            self.long_downloads.add(task_id)
+        await self._request(machine, "add", task_id)
+
+    async def pause(self, machine: Machine) -> None:
+        await self._change(machine, "pause", set(TaskState) - {TaskState.PAUSED, TaskState.COMPLETED})
+
+    async def resume(self, machine: Machine) -> None:
+        await self._change(machine, "resume", {TaskState.PAUSED})
+
+    async def remove(self, machine: Machine) -> None:
+        await self._change(machine, "remove", set(TaskState))
+
+    async def start(self, machine: Machine) -> None:
+        machine.start()
+
+    async def stop(self, machine: Machine) -> None:
+        await machine.stop()
+
+    async def suspend(self, machine: Machine) -> None:
+        await machine.suspend()
+
+    async def sleep(self, machine: Machine) -> None:
+        machine.sleep()
+
+    async def crash(self, machine: Machine) -> None:
+        machine.crash(silently=self._rng.random() < 0.5)
+
+    async def cut(self, machine: Machine) -> None:
+        machine.network = ord(machine.name)
+
+    async def split(self, _: Machine) -> None:
+        networks = self._rng.choice((2, 2, 3))
+        for machine in self.machines.values():
+            machine.network = self._rng.randrange(networks)
+        self.note(f"STEP networks {[machine.network for machine in self.machines.values()]}")
+
+    async def heal(self, _: object = None) -> None:
+        for machine in self.machines.values():
+            machine.network = 0
+
+    async def wait(self, _: Machine) -> None:
+        await asyncio.sleep(self._rng.choice((5, 8, 20)))
+
+    async def stop_and_crash(self, machine: Machine) -> None:
+        """Let any machine crash while this one hands over its vote."""
+        self._victims[self._rng.choice(("ReleaseVote", "voters"))] = self._rng.choice(list(self.machines.values()))
+        await self._rng.choice((machine.stop, machine.suspend))()
+        self._victims.clear()
+
+    async def heal_and_crash(self, machine: Machine) -> None:
+        """Let the machine crash during the next hand-over of tasks."""
+        self._victims["ImportTask"] = machine
+        await self.heal()
+
+    async def leave_in_turn(self, last: Machine) -> None:
+        await self._settle()
+        for machine in self._rng.sample(list(self.machines.values()), len(self.machines)):
+            if machine is not last:
+                self.note(f"STEP {machine.name} leaves")
+                if machine.kind != "server" and self.checks.voters != {machine.id} and self._rng.random() < 0.5:
+                    machine.sleep()
+                    await asyncio.sleep(UNANNOUNCED_S)
+                else:
+                    await self._rng.choice((machine.stop, machine.suspend))()
+                    await asyncio.sleep(self._rng.choice((0.1, 1, 5)))
+        await self.lead(last)
+
+    async def lead(self, last: Machine) -> None:
+        await asyncio.sleep(2)
+        if not (last.node and last.node.wiring.replica.is_active_leader):
+            self.fail("the last machine has no leader")
+
+    async def _change(self, machine: Machine, action: str, states: set[TaskState]) -> None:
+        if tasks := [task.id for task in machine.running.wiring.replica.state.tasks.values() if task.state in states]:
+            await self._request(machine, action, self._rng.choice(tasks[-4:]))
+
+    async def _request(self, machine: Machine, action: str, task_id: str) -> None:
+        """Send a request, and often take the next step before it is answered."""
+        request = machine.running.process.spawn(self._answer(machine.running, action, task_id))
+        await asyncio.wait([request], timeout=self._rng.choice((0.005, 10, 10, 10)))
+
+    async def _answer(self, node: HomeNode, action: str, task_id: str) -> None:
+        services, requests = node.wiring.services, self.checks.requests[task_id]
+        self.note(f"STEP asked to {action} {task_id}")
+        place, slept_s = len(requests), node.process.slept_s
+        # The order of two requests is open if they overlap, or if another node has yet to hand the first one over.
+        is_ordered = all(ok for _, ok in requests) and self._changed_alone.get(task_id, node.machine) is node.machine
+        requests.append((action, False))
+        try:
+            if action == "add":
+                self.checks.submitted[task_id] = node.machine
+                await services.submissions.submit(TaskCreate(url=f"http://origin/{task_id}"), None, task_id=task_id)
+                self.checks.accepted.append(task_id)
+            else:
+                await services.replica.sync_for_write(fall_back=True)
+                actions = services.task_actions
+                await (actions.remove(task_id) if action == "remove" else actions.run_action(action, task_id))
+        except AriaClusterError as error:
+            self.note(f"STEP refuses to {action} {task_id}: {error!r}")
+            if action == "add" and node.machine.is_up and slept_s == node.process.slept_s:
+                self.fail(f"a download was refused: {error!r}")
+            if not isinstance(error, UnknownOutcome) and place == len(requests) - 1:
+                requests.pop()
+        else:
+            self.note(f"STEP confirms to {action} {task_id}")
+            if action != "add" and task_id in services.replica.unsynced:
+                self._changed_alone[task_id] = node.machine
+            if action == "remove" or is_ordered:
+                requests[place] = action, True
+
+    async def _play_until_broken(self) -> None:
+        playing, watching = asyncio.create_task(self._play()), asyncio.create_task(self._watch())
+        await asyncio.wait([playing, watching, self._broken], return_when=asyncio.FIRST_COMPLETED)  # type: ignore[type-var]
+        for machine in self.machines.values():
+            machine.crash()
+        for task in (playing, watching):
+            if not task.cancel():
+                task.result()
+        await asyncio.sleep(1)
+
+    async def _play(self) -> None:
+        self.note(", ".join(f"{machine.name} is a {machine.kind}" for machine in self.machines.values()))
+        await self._settle()
+        for step in self._script:
+            name, _, chosen = step.partition(":")
+            able = [one for one in self.machines.values() if one.is_up != (name == "start") and chosen in one.name]
+            if able:
+                machine = self._rng.choice(able)
+                self.note(f"STEP {name}:{machine.name}")
+                await getattr(self, name)(machine)
+                await asyncio.sleep(self._rng.choice(self._pauses_s))
+        await self._settle()
+        self.long_downloads.clear()
+        await self._settle()
+
+    async def _settle(self) -> None:
+        self.note("STEP everything heals")
+        self._victims.clear()
+        await self.heal()
+        calm_s = 0
+        for _ in range(MAX_SETTLING_S):
+            for machine in self.machines.values():
+                machine.start()
+            await asyncio.sleep(1)
+            problem = next(self.checks.when_healed(), "")
+            if (calm_s := 0 if problem else calm_s + 1) > 3:
+                return
+        self.fail(problem or "the cluster does not settle")
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(1)
+            self.checks.every_second()
+
+    def _simulate(self, patch: pytest.MonkeyPatch) -> None:
+        self._simulate_time(patch)
+        entropy = random.Random(self._rng.random()).randbytes
+        patch.setattr(os, "urandom", entropy)
+        patch.setattr(random, "_urandom", entropy)
+        patch.setattr(asyncio.Handle, "_run", run_unless_asleep)
+        patch.setattr(pysyncobj.syncobj, "monotonicTime", lambda: self.loop.now)
+        patch.setattr(consensus, "RaftThread", InlineRaftThread)
+        patch.setattr(thread, "Sockets", lambda on_work, *_: Sockets(current_node(), on_work))
+        patch.setattr(thread, "Disk", lambda _: current_node().machine.log_disk)
+        patch.setattr(logind, "watch_sleep", watch_sleep)
+        compacting = partial(consensus.PySyncObjConsensus, compact_entries=COMPACT_ENTRIES)
+        patch.setattr(node_module, "PySyncObjConsensus", compacting)
+        self.loop.set_exception_handler(self._on_exception)
+        patch.setattr(self.loop, "set_exception_handler", lambda _: None)  # Raft expects a loop of its own

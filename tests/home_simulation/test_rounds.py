@@ -1,0 +1,34 @@
+"""Random rounds keep all promises, and break one as soon as a safeguard is taken out."""
+
+import re
+
+import pytest
+
+from tests.file_simulation.timeline import Broken
+
+from .mutations import MUTATIONS
+from .rounds import Round
+
+SEEDS = range(1, 21)
+
+MUTATED_SEEDS = range(1, 31)
+"""About every second seed notices the least obvious mutation, and the test ends with the first one."""
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in SEEDS[1:])])
+def test_round_keeps_all_promises(seed: int) -> None:
+    Round(seed).play()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_missing_safeguard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutation = MUTATIONS[name]
+    mutation.apply(monkeypatch)
+    for seed in MUTATED_SEEDS:
+        try:
+            Round(seed, script=mutation.script.split()).play()
+        except Broken as error:
+            if re.search(mutation.promise, str(error)):
+                return
+    pytest.fail(f"No round has broken the promise {mutation.promise!r}.")
