@@ -181,11 +181,12 @@ async def test_members_keep_their_identity_when_addresses_change(lan: Lab) -> No
 
 
 async def test_wiped_host_is_a_new_node(lan: Lab) -> None:
-    """The old node stays an offline voter. Once it is removed, the new one is promoted."""
+    """The old node has crashed, so it stays an offline voter. Once it is removed, the new one is promoted."""
     lab = lan
     async with voting(lab) as now:
         wiped, three = now.follower, lab.hosts[:MEMBERS]
         before = await id_of(wiped)
+        await wiped.kill()
         await wiped.wipe()
         await wiped.start()
         await lab.alive()
