@@ -81,9 +81,17 @@ async def until_closed(connection: socket.socket) -> None:
             pass
 
 
-async def announced(listener: Host) -> set[str]:
-    found = await listener.exec(sys.executable, "-m", "ariacluster_node.discover", "1.2")
-    return {json.loads(line)["name"] for line in found.output.splitlines()}
+async def only_announced(lab: Lab, listener: Host, *hosts: Host) -> None:
+    """Listen until these nodes have answered. No other may have."""
+    expected, heard = {host.name for host in hosts}, set[str]()
+
+    async def all_heard() -> bool:
+        found = await listener.exec(sys.executable, "-m", "ariacluster_node.discover", "1.5")
+        heard.update(json.loads(line)["name"] for line in found.output.splitlines())
+        return heard >= expected
+
+    await lab.until(all_heard, f"{expected} are announced", within=20)
+    assert heard == expected
 
 
 async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
@@ -127,7 +135,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
             assert (code, "home network" in refusal["detail"], laptop.name in str(refusal)) == (403, True, False)
         assert await get(laptop, laptop, "/ui/state", WEB_APP) == 200
         assert await get(stranger, laptop, "/ui/state", WEB_APP) == 403
-        assert laptop.name not in await announced(cafe[1])
+        await only_announced(lab, cafe[1], stranger)
         [problem] = (await laptop.status())["problems"]
         assert "cluster home" in problem
 
@@ -143,7 +151,7 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         after = await lab.until(recovered, "the laptop is recovered", within=15)
         second = (await laptop.post("/tasks", {**WAITS, "url": "http://192.0.2.1/second"}))["id"]
         assert (after["private"], after["others"]) == (True, [])
-        assert await announced(cafe[1]) == {stranger.name}
+        await only_announced(lab, cafe[1], stranger)
         alone = (await stranger.status())["cluster"]
         assert (alone["members"], alone["others"], bool(alone["leader"])) == (1, [], True)
 
@@ -192,7 +200,7 @@ async def test_new_router_silences_only_a_laptop_that_is_alone() -> None:
 
         assert (await lone.exec(sys.executable, "-m", "ariacluster", "cluster", "home")).code == 0
         assert await get(new, lone, "/healthz", WEB_APP) == 200
-        assert await announced(new) == {host.name for host in laptops}
+        await only_announced(lab, new, *laptops)
         assert (await new.call("POST", "/cluster/home", {"home": False}, of=lone))[0] == 403
         with await send(new, lone, "/events") as events, await send(new, lone, "/healthz", WEB_APP) as page:
             assert [await status_of(events), await status_of(page)] == [200, 200]

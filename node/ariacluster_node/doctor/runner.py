@@ -123,12 +123,14 @@ class Doctor:
             if settings.mdns and not multicast_task.done():
                 on_progress("Listening for other nodes")
             result = await multicast_task
-            for finding in self._evaluate(multicast.CHECK, lambda: _evaluate_multicast(result, settings, own)):
-                yield finding
-
-            on_progress("Asking the other nodes")
-            for finding in await self._check_nodes(api, own, result):
-                yield finding
+            if response and response.status.cluster.private:
+                yield skipped(other_nodes.CHECK, "Skipped: this laptop is away from home.")
+            else:
+                for finding in self._evaluate(multicast.CHECK, lambda: _evaluate_multicast(result, settings, own)):
+                    yield finding
+                on_progress("Asking the other nodes")
+                for finding in await self._check_nodes(api, own, result):
+                    yield finding
         for finding in [*self._evaluate(other_nodes.CLUSTER, lambda: _evaluate_cluster(own)), *self._failures]:
             yield finding
 

@@ -104,6 +104,7 @@ class ZeroconfDiscovery:
     def __init__(self, bind: str, is_private: Callable[[], Awaitable[bool]] | None = None) -> None:
         self._bind = bind
         self._is_private = is_private
+        self._withdrawn = False
         self._own: NodeInfo | None = None
         self._interfaces: list[address_choice.Interface] = []
         self._zeroconf: AsyncZeroconf | None = None
@@ -166,6 +167,8 @@ class ZeroconfDiscovery:
             if slept:
                 log.info("resumed from suspend", seconds=round(slept))
             await self._refresh(query_all=slept > 0)
+            if self._withdrawn and self._own:  # the node may have been private for too short a time to call `update`
+                await self.update(self._own)
             if self._zeroconf and self._own and self._info and (slept or loop.time() >= queried_at + QUERY_INTERVAL_S):
                 queried_at = loop.time()
                 self._zeroconf.zeroconf.async_send(query_own_id(self._own.node_id))
@@ -256,7 +259,7 @@ class ZeroconfDiscovery:
 
     async def _announce(self) -> None:
         """Publish the entry, or what changed about it."""
-        private = self._is_private is not None and await self._is_private()
+        private = self._withdrawn = self._is_private is not None and await self._is_private()
         if self._zeroconf is None or self._own is None:
             return
         if private:
