@@ -180,7 +180,7 @@ def header_lines(status: StatusResource, nodes: Sequence[NodeResource], width: i
     elif cluster.works_alone:
         leader = Text(f"{plain(status.node.name)} works on its own")
     else:
-        leader = Text("electing a leader", style="yellow")
+        leader = Text("electing a leader" if cluster.id else "not in a cluster yet", style="yellow")
     leadership = flow([leader, *(Text(one, style="dim") for one in _absences(nodes))], width, indent=2)
     return [*flow([name, down, up, slots_used], width, indent=2), *leadership]
 
