@@ -32,6 +32,9 @@ WATCH_S = 15.0
 MEMBER_CHECK_INTERVAL_S = 1.0
 """Seconds between checks for lost members."""
 
+FROZEN_AFTER_S = 2.5
+"""Seconds between two of these checks that show that this process has stood still."""
+
 MIN_OFFLINE_S = 3600.0
 """A leader removes only nodes that it has seen offline for this long. The date alone proves nothing: the whole cluster may have
 been off, or the clock was set."""
@@ -54,7 +57,7 @@ class NodeStatuses:
         self._reported_at: dict[str, float] = {}  # last direct report of each node, not forwarded by a leader
         self._disconnected: set[str] = set()  # nodes that closed their stream to this leader
         self._leading_since: float | None = None
-        self._watched_at = float("-inf")
+        self._watched_at = self._running_at = float("-inf")
 
     def update(self, report: StatusReport) -> None:
         """Store a report that a node sent to this one."""
@@ -90,11 +93,14 @@ class NodeStatuses:
 
     def set_leading(self, leads: bool) -> None:
         """Set whether this node is the leader; call it every round. A new leader counts the silence of all nodes from its
-        start, as it doesn't know their last reports, and considers them offline until they report to it."""
+        start, as it doesn't know their last reports, and considers them offline until they report to it. So
+        does a leader that was frozen: a single voter keeps the lead through that."""
+        now = asyncio.get_running_loop().time()
+        was_frozen, self._running_at = now - self._running_at > FROZEN_AFTER_S, now
         if not leads:
             self._leading_since = None
             self._disconnected.clear()
-        elif self._leading_since is None:
+        elif self._leading_since is None or was_frozen:
             self._leading_since = self._clock.monotonic()
 
     def views(self) -> list[NodeView]:
@@ -156,8 +162,10 @@ class LostNodeMonitor:
         """Run until cancelled."""
         while True:
             await asyncio.sleep(until_next(MEMBER_CHECK_INTERVAL_S))
-            status = self._replica.status
-            if self._replica.is_active_leader and status and (commands := self._decide(status)):
+            if not (self._replica.is_active_leader and (status := self._replica.status)):
+                continue
+            self._node_status.set_leading(True)
+            if commands := self._decide(status):
                 await self._propose(commands)
 
     async def _propose(self, commands: list[Command]) -> None:

@@ -117,8 +117,7 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         ):
             await shown(other, task_id, state)
         assert (await other.get(f"/tasks/{removed}"))[0] == 404
-        events = (await other.get(f"/history?task={small}"))[1]
-        assert [event["kind"] for event in events] == ["task_completed"]
+        assert len((await other.get(f"/history?task={small}&kind=task_completed"))[1]) == 1
 
 
 async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files(tmp_path: Path) -> None:
@@ -148,6 +147,8 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
 
         await nas.process.signal_family(signal.SIGCONT)
         await synced(laptop)
+        lost = (await nas.get("/history?kind=task_lost"))[1]
+        assert {event["node_name"] for event in lost} == {laptop.name}, "the NAS doesn't count its own pause as silence"
         for node in cluster.nodes:
             await shown(node, paused, "paused")
             assert (await shown(node, finished, "completed"))["worker_name"] == laptop.name
