@@ -19,7 +19,7 @@ from ariacluster_node.state.commands import ReleaseVote
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import WakeEvent, until_next
+from ariacluster_node.system.concurrency import WakeEvent, race, until_next
 
 log = structlog.get_logger()
 
@@ -71,17 +71,25 @@ class VoterChanges:
             return
         if not suspends and voter_selection.keeps_vote_over_restart(me, members.values(), status.voters):
             return
-        changed = WakeEvent()
-        self._replica.consensus.on_change(changed)
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
-                await self._replica.propose([ReleaseVote(me, suspends)])
-                while (status := self._replica.consensus.status()).has_quorum and me in status.voters:
-                    if not await self._check() and self._replica.is_active_leader:
-                        return
-                    await changed.wait(BUSY_INTERVAL_S)
+                # A proposal would be repeated until the time is up if the leader stops before it has answered.
+                await race(self._hand_over(suspends), self._wait_for_lost_majority())
         except (AriaClusterError, TimeoutError) as error:
             log.info("vote not released", reason=str(error) or "no other node took over in time")
+
+    async def _hand_over(self, suspends: bool) -> None:
+        me, changed = self._replica.node_id, WakeEvent()
+        self._replica.consensus.on_change(changed)
+        await self._replica.propose([ReleaseVote(me, suspends)])
+        while me in self._replica.consensus.status().voters:
+            if not await self._check() and self._replica.is_active_leader:
+                return
+            await changed.wait(BUSY_INTERVAL_S)
+
+    async def _wait_for_lost_majority(self) -> None:
+        while self._replica.consensus.status().has_quorum:  # noqa: ASYNC110  # no event reports this
+            await asyncio.sleep(BUSY_INTERVAL_S)
 
     async def _check(self) -> bool:
         """Make the next change if this node leads. Return whether more may follow at once."""

@@ -335,6 +335,19 @@ async def test_release_has_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert voting(site) == "mn", "it stops with its vote"
 
 
+async def test_release_ends_when_the_leader_stops_without_an_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    site = FakeSite()
+    [leader] = await site.up("m")
+    goes = await learner(site, "a")
+
+    async def unanswered(payload: bytes, *, timeout: float) -> None:
+        await leader.consensus.stop()
+        raise UnknownOutcome("the fake does not tell")
+
+    monkeypatch.setattr(goes.consensus, "propose", unanswered)
+    await asyncio.wait_for(goes.voter_changes.release_vote(), 1)
+
+
 async def test_failed_release_raises_nothing() -> None:
     async with voters("mon") as site:
         site.consensus.full = True
