@@ -93,7 +93,7 @@ async def test_last_machine_keeps_working_when_the_others_leave_in_turn() -> Non
         await visitor.start()
         await lab.alive()
         await voting(lab, 3)
-        assert await asyncio.gather(nas.stop(), visitor.stop()) == [0, 0]
+        assert list(await asyncio.gather(nas.stop(), visitor.stop())) == [0, 0]
         await has_only_vote(lab, desktop)
         await accepts_changes(desktop)
 
