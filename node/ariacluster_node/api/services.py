@@ -83,4 +83,6 @@ async def write_services(request: web.Request, *, fall_back: bool = False) -> Se
     """
     services = request.app[SERVICES]
     await services.replica.sync_for_write(fall_back=fall_back)
+    if services.replica.standalone and (task_id := request.match_info.get("id")):
+        services.replica.check_own(services.task_actions.find(task_id).id)
     return services

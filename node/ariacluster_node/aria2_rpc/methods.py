@@ -215,6 +215,8 @@ class Aria2Methods:
                         return await method.run(*arguments)
                 await self._replica.sync()
             self._synced_at = received_at
+        if is_write and self._replica.standalone and method.parameters[:1] == (GID,):
+            self._replica.check_own(self._find(arguments[0]).id)
         return await method.run(*arguments)
 
     # -- adding ------------------------------------------------------------------------------------------------

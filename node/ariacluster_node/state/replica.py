@@ -226,6 +226,12 @@ class Replica:
         task = self.state.tasks.get(task_id)
         return self.fallback.is_own(task) if task else task_id in self.state.removed_ids
 
+    def check_own(self, task_id: str) -> None:
+        """Raise `NoQuorum` if a change of this task needs the cluster. Its state here may be outdated, so it must not be the
+        reason for a refusal."""
+        if self.standalone and not self.decides_alone(task_id):
+            raise NoQuorum(self.needs_cluster())
+
     def use_local(self, state: ClusterState) -> None:
         """Become standalone on this copy of the state."""
         self._committed, self.state = self.state, state
