@@ -55,6 +55,8 @@ class Machine:
         self.log_disk = PowerDisk(random.Random(home.latency()))
         self.node: HomeNode | None = None
         self.asleep_since: float | None = None
+        self.woke_at = 0.0
+        self._stops_clock = True
 
     @property
     def running(self) -> "HomeNode":
@@ -75,7 +77,8 @@ class Machine:
         if self.node is None:
             self.node = HomeNode(self)
         elif self.asleep_since is not None:
-            self.home.loop.wake(self.node.process, self.home.loop.now - self.asleep_since)
+            self.woke_at = self.home.loop.now
+            self.home.loop.wake(self.node.process, self.woke_at - self.asleep_since if self._stops_clock else 0)
             self.asleep_since = None
             self.node.is_leaving = False
 
@@ -94,8 +97,10 @@ class Machine:
         self.sleep()
         self.home.loop.call_soon(node.after_wake, context=node.process.context)
 
-    def sleep(self) -> None:
+    def sleep(self, *, stops_clock: bool = True) -> None:
+        """Sleep without an announcement. After SIGSTOP, or in a paused container, the monotonic clock goes on."""
         if self.node:
+            self._stops_clock = stops_clock
             self.asleep_since, self.node.process.held = self.home.loop.now, []
 
     def crash(self, *, silently: bool = False) -> None:

@@ -2,9 +2,11 @@
 
 import asyncio
 import collections
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.raft.transport.connection import StreamHandler
@@ -118,6 +120,14 @@ class Peers(FakePeerClient):
                 return other.node
             await asyncio.sleep(1)
         raise Unavailable(f"{address} does not answer.")
+
+    @asynccontextmanager
+    async def report_stream(self, api_address: str) -> AsyncIterator[Any]:
+        """The leader handles the reports on its own clock."""
+        async with super().report_stream(api_address) as stream:
+            leader, end = self._node.home.machines[api_address[0]].running, cast(Any, stream._leader_stream)
+            end.receive = partial(leader.process.context.copy().run, end.receive)
+            yield stream
 
     async def _call(self, name: str, api_address: str) -> Any:
         return (await self.reach(api_address, 2)).wiring

@@ -31,7 +31,7 @@ SIZES = (1, 2, 2, 2, 3, 3, 3, 4, 4, 5, 6, 7)
 
 STEPS = {
     "add": 8, "pause": 3, "resume": 2, "remove": 2, "start": 6, "stop": 2, "suspend": 2, "sleep": 2, "crash": 2,
-    "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
+    "freeze": 1, "split": 2, "heal": 2, "wait": 4, "stop_and_crash": 1, "heal_and_crash": 1, "leave_in_turn": 0.3,
 }  # fmt: skip
 """The methods of `Round` that a seed chooses from, with their weights."""
 
@@ -113,6 +113,9 @@ class Round(Timeline):
     async def sleep(self, machine: Machine) -> None:
         machine.sleep()
 
+    async def freeze(self, machine: Machine) -> None:
+        machine.sleep(stops_clock=False)
+
     async def crash(self, machine: Machine) -> None:
         machine.crash(silently=self._rng.random() < 0.5)
 
@@ -152,7 +155,9 @@ class Round(Timeline):
                     machine.sleep()
                     await asyncio.sleep(UNANNOUNCED_S)
                 else:
-                    await self._rng.choice((machine.stop, machine.suspend))()
+                    # The server of a cluster of two keeps its vote over a restart.
+                    keeps_vote = len(self.machines) == 2 and machine.kind == "server" != last.kind
+                    await (machine.suspend if keeps_vote else self._rng.choice((machine.stop, machine.suspend)))()
                     await asyncio.sleep(self._rng.choice((0.1, 1, 5)))
         await self.lead(last)
 
@@ -173,7 +178,7 @@ class Round(Timeline):
     async def _answer(self, node: HomeNode, action: str, task_id: str) -> None:
         services, requests = node.wiring.services, self.checks.requests[task_id]
         self.note(f"STEP asked to {action} {task_id}")
-        place, slept_s = len(requests), node.process.slept_s
+        place, woke_at = len(requests), node.machine.woke_at
         # The order of two requests is open if they overlap, or if another node has yet to hand the first one over.
         is_ordered = all(ok for _, ok in requests) and self._changed_alone.get(task_id, node.machine) is node.machine
         requests.append((action, False))
@@ -188,7 +193,7 @@ class Round(Timeline):
                 await (actions.remove(task_id) if action == "remove" else actions.run_action(action, task_id))
         except AriaClusterError as error:
             self.note(f"STEP refuses to {action} {task_id}: {error!r}")
-            if action == "add" and node.machine.is_up and slept_s == node.process.slept_s:
+            if action == "add" and node.machine.is_up and woke_at == node.machine.woke_at:
                 self.fail(f"a download was refused: {error!r}")
             if not isinstance(error, UnknownOutcome) and place == len(requests) - 1:
                 requests.pop()
