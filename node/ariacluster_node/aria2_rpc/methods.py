@@ -214,7 +214,8 @@ class Aria2Methods:
                     with suppress(RpcError):
                         return await method.run(*arguments)
                 await self._replica.sync()
-            self._synced_at = received_at
+            if not self._replica.standalone:
+                self._synced_at = received_at
         if is_write and self._replica.standalone and method.parameters[:1] == (GID,):
             self._replica.check_own(self._find(arguments[0]).id)
         return await method.run(*arguments)
