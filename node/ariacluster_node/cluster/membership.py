@@ -316,7 +316,7 @@ class LocalNode:
                 self._replica.consensus.set_address(node, address)
 
     def _log_if_removed(self) -> None:
-        removed = self._registered and self.member.id not in self._replica.state.members
+        removed = self._registered and self.member.id not in self._replica.committed.members
         if removed and not self._was_removed:
             log.warning("node was removed from the cluster", hint="stop it; it joins again if you restart it")
         self._was_removed = removed
@@ -356,7 +356,7 @@ class LocalNode:
         while True:
             await self._record_changed.wait(until_next(ADDRESS_INTERVAL_S))
             await self._observe_machine()
-            known = self._replica.state.members.get(self.member.id)
+            known = self._replica.committed.members.get(self.member.id)
             if known is None or not self._registered or self._is_suspending:
                 continue
             # The marker may have changed since the start, and then `SetFolder` has recorded it.
