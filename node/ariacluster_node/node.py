@@ -251,6 +251,10 @@ class Node:
             settings, adapters, self._create_member(), self._saved_membership, self._saved_permissions
         )
         self._wiring.replica.knows_time.clear()
+        if self._saved_membership is not None:
+            # A member accepts downloads from its first moment. They wait until it has a leader or is standalone.
+            self._wiring.replica.fallback = self._wiring.standalone
+            self._peer_client.key = bytes.fromhex(self._saved_membership.key)
         logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
         if terminal_messages.is_used(settings):
             self._wiring.replica.watch(self._print_standalone)

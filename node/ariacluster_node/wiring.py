@@ -233,7 +233,7 @@ class Wiring:
             adapters.data_folder,
             clock,
             self.credentials,
-            self.standalone.export,
+            self.standalone.move_to,
         )
         self.voter_changes = VoterChanges(replica, clock)
         self.lost_node_monitor = LostNodeMonitor(

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from ariacluster.domain.task import TaskState
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import CompleteEarlier, Pause, Proposal, Refusal, SetQueuePosition
+from ariacluster_node.state.commands import Proposal, Refusal
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.invariants import check
@@ -30,7 +30,7 @@ def work_alone(state: ClusterState, steps: list[Step]) -> LocalTable:
 
 
 def hand_over(changes: dict[str, LocalChange], cluster: ClusterState, name: str) -> None:
-    commands = [one for task, change in changes.items() for one in hand_over_commands(task, change, cluster, ME.id)]
+    commands = [one for change in changes.values() for one in hand_over_commands(change, cluster, ME.id)]
     assert not apply(cluster, Proposal(id=name, at=START, node=ME.id, commands=tuple(commands))).faults
     check(cluster)
 
@@ -69,12 +69,11 @@ def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
     assert after.keys() == (before.keys() | table.state.tasks.keys()) - removed - table.state.removed_ids.keys()
     for task_id, row in after.items():
         change, known = table.changes.get(task_id), before.get(task_id)
-        if change is None or change.task is None or known is None or task_hash(known) == change.base:
+        if change is None or change.task is None or known is None or task_hash(known) == task_hash(change.base):
             assert task_hash(row) == task_hash(change.task if change else known)
             continue
-        requests = [type(request) for request in change.requests if not isinstance(request, SetQueuePosition)]
         assert row.attempt >= known.attempt
-        if known.result is not None and set(requests) <= {Pause, CompleteEarlier}:
+        if known.result is not None and known.result != change.base.result and not change.is_decided:
             assert row.result == known.result
-        if requests[-1:] == [Pause]:
+        if change.is_decided and change.task.state is TaskState.PAUSED:
             assert row.state not in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)

@@ -141,6 +141,10 @@ class DataFolder:
         """Return the folder of that cluster's log."""
         return self.path / "raft" / cluster_id
 
+    def local_changes_path(self, cluster_id: str) -> Path:
+        """Return the file with the changes that this node has yet to hand over to that cluster."""
+        return self.path / f"local-changes-{cluster_id}.sqlite"
+
     async def save_pending_import(self, pending_import: PendingImport) -> None:
         """Durably save the state to import into another cluster. It applies once that cluster's membership is saved."""
         await asyncio.to_thread(self._save_pending_import, pending_import)
@@ -154,7 +158,7 @@ class DataFolder:
         await asyncio.to_thread(self._drop_pending_import, None)
 
     async def tidy(self, cluster_id: str) -> None:
-        """Remove the logs of the clusters that this node has left for `cluster_id`, and a pending import meant for another."""
+        """Remove the logs of the clusters that this node has left for `cluster_id`, and the imports and changes for others."""
         await asyncio.to_thread(self._tidy, cluster_id)
 
     def _acquire_lock(self) -> None:
@@ -243,6 +247,11 @@ class DataFolder:
             if folder.name != cluster_id:
                 shutil.rmtree(folder, ignore_errors=True)
         self._drop_pending_import(cluster_id)
+        for path in self.path.glob("local-changes-*"):
+            if not path.name.startswith(
+                self.local_changes_path(cluster_id).name
+            ):  # SQLite keeps a second file beside it
+                path.unlink(missing_ok=True)
 
     def _pending_import_path(self, target: str) -> Path:
         """Return one path per cluster, so that an import for the next cluster does not replace that for the current one."""

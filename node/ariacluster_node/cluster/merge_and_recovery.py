@@ -81,10 +81,10 @@ class ClusterMerge:
         data_folder: DataFolder,
         clock: Clock,
         credentials: CredentialStore,
-        known_state: Callable[[], Awaitable[ClusterState]],
+        pack: Callable[[Membership], Awaitable[ClusterState]],
     ) -> None:
-        """`known_state` returns the state with the tasks that the cluster doesn't have yet."""
-        self._known_state = known_state
+        """`pack` keeps this node's local changes for the next cluster, and returns the state to import there."""
+        self._pack = pack
         self._local_node = local_node
         self._replica = replica
         self._discovered = discovered
@@ -282,7 +282,10 @@ class ClusterMerge:
         """Replace a cluster without a majority by a new one with the cluster state. Returns once that is done."""
         if self._local_node.membership is None or self._target is None or self._target.done():
             raise NotReady("merge.not_ready")
-        if self._replica.has_leader or not (self._replica.quorum_lost() or self._replica.standalone):
+        replica, status = self._replica, self._replica.status
+        # A single voter that was restored from a backup leads again, although the others have entries that it lacks.
+        votes_alone = status is not None and status.voters == (status.me,) and len(replica.state.members) > 1
+        if not votes_alone and (replica.has_leader or not (replica.quorum_lost() or replica.standalone)):
             raise Conflict("merge.has_majority")
         into = self._bootstrap.create_membership(recovered_from=self._local_node.membership.cluster_id)
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
@@ -294,6 +297,8 @@ class ClusterMerge:
         try:
             async with asyncio.timeout(MERGE_TIMEOUT_S):
                 await self._merged.wait()
+                if self._replica.unsynced:
+                    await self._replica.sync_for_write(fall_back=True)  # returns after their hand-over
         except TimeoutError:
             raise NotReady("merge.in_progress") from None
 
@@ -325,7 +330,7 @@ class ClusterMerge:
 
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
-        taken = snapshot.take(await self._known_state())
+        taken = snapshot.take(await self._pack(into))
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
 

@@ -1,4 +1,4 @@
-"""Store the changes that a node has made without a leader, in an SQLite file beside its log."""
+"""Store the changes that a node has made without a leader, in an SQLite file."""
 
 import sqlite3
 from collections.abc import Iterator, Mapping
@@ -20,10 +20,10 @@ _PUT = "INSERT INTO changes VALUES (?, ?) ON CONFLICT (task) DO UPDATE SET chang
 
 
 class Journal:
-    """The last change of each task. `folder` is that of the cluster's log, and is deleted with it. All methods block."""
+    """The last change of each task. The file is created with the first one. All methods block."""
 
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / "local-changes.sqlite"
+    def __init__(self, path: Path) -> None:
+        self.path = path
 
     def load(self) -> dict[str, LocalChange]:
         """Return the changes by task id, the oldest task first. Raises `StartFailed` if the file can't be read."""
@@ -42,7 +42,6 @@ class Journal:
     def save(self, changes: Mapping[str, LocalChange | None]) -> None:
         """Store the changes durably, all or none; None deletes one. Raises `Unavailable` with the reason."""
         try:
-            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             if not self.path.exists():
                 self.path.touch(mode=0o600)
             with self._transaction() as database:

@@ -1,16 +1,17 @@
 """Apply commands to a node's own copy of the state, and turn the result into commands for the cluster.
 
 The node hands over whole tasks, as in a merge (`state/merge_rules.py`). If the cluster has changed a task meanwhile, its
-version stays, and the node repeats the user's requests and its completion there.
+version stays, and gets what the user and the download have changed here: a three-way merge.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.task import Result, Task, TaskState, spec_hash, spec_size
+from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -38,28 +39,34 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     Withdraw,
 )
+from ariacluster_node.state.file_commands import files_hash
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
 
-Request = Pause | Resume | Cancel | Retry | Relink | Edit | SetQueuePosition | CompleteEarlier
-"""Commands whose effect somebody relies on, so they are repeated if the cluster has changed the task."""
+PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 
-Report = Assign | SetFileInfo | HandoffDone | Start | Complete | Fail | Withdraw | UseOrigin | ReportCopy
-"""Commands with which a node runs its tasks and looks after their files."""
+Decision = Pause | Resume | Cancel | Retry | Relink
+"""Commands with which a user says whether a task should run."""
+
+_LOCAL = (
+    Decision | Edit | SetQueuePosition | Remove
+    | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
+)  # fmt: skip
+"""Commands about a node's own tasks that need no other node."""
 
 
 class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A task as this node has left it; None if it was removed, and then `with_data` says whether its files are deleted.
 
-    `base`: the `task_hash` from before the first change. `requests`: those that were applied since, in order.
+    `base`: the task before the first change, or as it was submitted. `is_decided`: there was a `Decision` since.
     """
 
     task: Task | None
-    base: int
+    base: Task
     with_data: bool = False
-    requests: tuple[Request, ...] = ()
+    is_decided: bool = False
 
 
 class LocalTable:
@@ -73,6 +80,8 @@ class LocalTable:
         self.changes = changes
         self.queue = PendingQueue()
         self._me = me
+        self._changed = set(changes)
+        """Unlike `changes`, this keeps the tasks that are handed over: the leader may be lost before the others follow."""
         for task_id, change in changes.items():
             _overlay(state, task_id, change)
         for task_id in state.by_state[TaskState.PENDING].values():
@@ -81,7 +90,7 @@ class LocalTable:
 
     def is_own(self, task: Task) -> bool:
         """Return whether this node may change and run the task without a leader."""
-        return task.id in self.changes or task.node == self._me.id or task.spec.node in (self._me.id, self._me.name)
+        return task.id in self._changed or task.node == self._me.id or task.spec.node in (self._me.id, self._me.name)
 
     def follow(self, committed: ClusterState, me: Member) -> None:
         """Take everything but the tasks from the replicated state. `me`: this node, which may not have registered yet."""
@@ -105,15 +114,15 @@ class LocalTable:
         for change in applied.changes:
             self._record(change)
         for command, outcome in zip(commands, applied.outcomes, strict=True):
-            if outcome is None and (request := self._request_of(command)) and (own := self.changes.get(request.task)):
-                self.changes[request.task] = replace(own, requests=(*own.requests, request) if own.task else ())
+            if outcome is None and isinstance(command, Decision) and command.task in self.changes:
+                self.changes[command.task] = replace(self.changes[command.task], is_decided=True)
         outcomes = iter(applied.outcomes)
         return applied._replace(outcomes=tuple(next(outcomes) if one else refusal for one in is_allowed), events=())
 
     def _allows(self, command: Command) -> bool:
         if isinstance(command, Submit):
             return True
-        if not isinstance(command, Request | Report | Remove):
+        if not isinstance(command, _LOCAL):
             return False
         if isinstance(command, Assign) and command.node != self._me.id:
             return False  # this node has decided that while it was the leader
@@ -124,19 +133,13 @@ class LocalTable:
         before, after = change
         task = after or before
         assert task is not None
-        known = self.changes.get(task.id) or LocalChange(task=None, base=task_hash(before))
+        known = self.changes.get(task.id) or LocalChange(task=None, base=before or task)
+        self._changed.add(task.id)
         self.changes[task.id] = replace(known, task=after, with_data=self.state.removed_ids.get(task.id, False))
         if before is not None and before.state is TaskState.PENDING:
             self.queue.discard(before)
         if after is not None and after.state is TaskState.PENDING:
             self.queue.add(after)
-
-    def _request_of(self, command: Command) -> Request | None:
-        if isinstance(command, Complete):
-            return CompleteEarlier(
-                command.task, command.attempt, self._me.id, command.result, command.copy, command.files_hash
-            )
-        return command if isinstance(command, Request) else None
 
 
 def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
@@ -152,48 +155,71 @@ def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
         state.next_seq += 1
 
 
-def hand_over_commands(task_id: str, change: LocalChange, cluster: ClusterState, me: str) -> Iterator[Command]:
+def hand_over_commands(change: LocalChange, cluster: ClusterState, me: str) -> Iterator[Command]:
     """Yield the commands that bring one change of the node `me` into the cluster. If an `ImportTask` among them is refused
     as a conflict, the task has changed once more: ask again."""
-    known, own = cluster.tasks.get(task_id), change.task
-    if own is None:
-        yield Remove(task_id, change.with_data) if known else _removal(task_id, change.with_data)
-    elif known is None or task_hash(known) == change.base:
+    base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
+    if own is None and known is not None:
+        yield Remove(base.id, change.with_data)
+    elif own is None:
+        # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left to delete.
+        yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
+    elif known is None or task_hash(known) == task_hash(base):
         yield ImportTask(own, replaces=task_hash(known))
-    elif task_hash(known) != task_hash(own):  # they are equal after a hand-over that was not confirmed
-        if (combined := _with_progress(known, own, me)) != known:
+    elif task_hash(known) != task_hash(own) and (known.state is not CANCELED or base.state is CANCELED):
+        if (combined := _with_progress(base, own, known, me)) != known:
             yield ImportTask(combined, replaces=task_hash(known))
-        yield from change.requests
+        should_run = own.state not in (PAUSED, FAILED, CANCELED) or _new_result(change)
+        if change.is_decided and should_run and combined.state in (PAUSED, FAILED, CANCELED):
+            yield Resume(base.id) if combined.state is PAUSED else Retry(base.id)
+        yield from _edits(base, own, known)
+        if result := _new_result(change):
+            copy = next((copy for copy in own.copies if copy.original), None)
+            yield CompleteEarlier(base.id, own.attempt, me, result, copy, files_hash(own.spec))
+        if change.is_decided and own.state in (PAUSED, CANCELED):
+            yield Pause(base.id) if own.state is PAUSED else Cancel(base.id)
 
 
-def _removal(task_id: str, with_data: bool) -> ImportRemovals:
-    """The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left to delete."""
-    return ImportRemovals((task_id,), (task_id,) if with_data else ())
+def _new_result(change: LocalChange) -> Result | None:
+    return change.task.result if change.task and change.task.result != change.base.result else None
 
 
-def _with_progress(known: Task, own: Task, me: str) -> Task:
+def _with_progress(base: Task, own: Task, known: Task, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
-    if known.result is not None or known.state is TaskState.CANCELED:
+    has_no_new_copy = {copy.folder for copy in known.copies} <= {copy.folder for copy in base.copies}
+    if known.result is not None and known.result == base.result != own.result and has_no_new_copy:
+        # Its files were lost, and the user has asked for them again.
+        known = replace(known, state=TaskState.PENDING, result=None, copies=(), delivery_due=False, validator="")
+    if known.result is not None:
         return known
     runs_elsewhere = known.assigned_to not in (None, me)
     if own.attempt > known.attempt and (own.result is not None or not runs_elsewhere):
         # The cluster accepts files only of attempts that it knows, and must not use their numbers again.
         known = replace(known, attempt=own.attempt, node=known.assigned_to or me)
-    if own.data_node != me or me in (known.data_node, *known.spare_nodes):
+    if own.data_node != me or me in (known.data_node, *known.spare_nodes) or known.state is CANCELED:
         return known
     if known.data_node is None and not runs_elsewhere:
         return replace(known, data_node=me)
     return known if known.assigned_to == me else replace(known, spare_nodes=(*known.spare_nodes, me))
 
 
-def superseded_manifests(changes: Mapping[str, LocalChange], cluster: ClusterState) -> list[str]:
-    """Return the manifests of the downloads that this node has completed alone, and the cluster with other files."""
+def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
+    """Yield the commands that give the cluster's task the fields that the user has changed here."""
+    fields = {name: getattr(own.spec, name) for name in own.spec.__struct_fields__ if name not in ("urls", "document")}
+    edited = replace(known.spec, **{name: new for name, new in fields.items() if new != getattr(base.spec, name)})
+    if edited != known.spec and spec_size(edited) <= MAX_SPEC_BYTES:
+        yield Edit(base.id, edited, spec_hash(known.spec))
+    if own.spec.urls not in (base.spec.urls, known.spec.urls):
+        yield Relink(base.id, own.spec.urls)
+    if own.queue_position != base.queue_position:
+        yield SetQueuePosition(base.id, own.queue_position)
+
+
+def unlisted_manifests(changes: Iterable[LocalChange], cluster: ClusterState) -> list[str]:
+    """Return the manifests of the downloads that this node has completed alone, and that the cluster has not accepted."""
     return [
-        request.result.manifest
-        for change in changes.values()
-        for request in change.requests
-        if isinstance(request, CompleteEarlier)
-        and (known := cluster.tasks.get(request.task))
-        and known.result
-        and known.result.manifest != request.result.manifest
+        result.manifest
+        for change in changes
+        if (result := _new_result(change)) and (known := cluster.tasks.get(change.base.id))
+        if known.result is None or known.result.manifest != result.manifest
     ]

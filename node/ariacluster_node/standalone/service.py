@@ -2,25 +2,28 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 
-import msgspec
 import structlog
+from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, NoQuorum, Unavailable, UnknownOutcome
+from ariacluster.domain.errors import AriaClusterError, NoQuorum, StartFailed, Unavailable, UnknownOutcome
 from ariacluster.domain.task import Task
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.journal import Journal
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, superseded_manifests
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, unlisted_manifests
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
+from ariacluster_node.state.credential_encryption import reencrypt_task
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
+from ariacluster_node.system.node_info import Membership
 
 log = structlog.get_logger()
 
@@ -86,7 +89,7 @@ class Standalone:
         replica.consensus.on_change(self._wake)
         async with self._lock:
             await self._load()
-        had_leader, since = replica.has_leader, now()
+        had_leader, since, last_error = replica.has_leader, now(), ""
         while True:
             if replica.has_leader != had_leader:
                 had_leader, since = replica.has_leader, now()
@@ -96,8 +99,8 @@ class Standalone:
                 elif not had_leader and not replica.standalone and now() - since >= STANDALONE_AFTER_S:
                     await self._begin()
             except AriaClusterError as error:
-                log.info("hand-over delayed", reason=error.detail)
-                await asyncio.sleep(POLL_INTERVAL_S)
+                (log.debug if error.detail == last_error else log.warning)("hand-over delayed", reason=error.detail)
+                last_error = error.detail
             await self._wake.wait(POLL_INTERVAL_S if replica.is_switching else IDLE_INTERVAL_S)
 
     async def apply(self, proposal: Proposal) -> tuple[Outcome, ...] | None:
@@ -115,11 +118,30 @@ class Standalone:
                 raise UnknownOutcome(error.message) from error
             return applied.outcomes
 
-    async def export(self) -> ClusterState:
-        """Return a copy of everything that this node knows, for the next cluster. The consensus must be stopped."""
+    async def move_to(self, into: Membership) -> ClusterState:
+        """Store the changes for the next cluster, and return a copy of the state that they are based on. They are handed over
+        after that is imported. The consensus must be stopped."""
+        assert self._local_node.membership is not None
+        reencrypt = partial(
+            reencrypt_task, old=bytes.fromhex(self._local_node.membership.key), new=bytes.fromhex(into.key)
+        )
+
+        def save() -> None:
+            Journal(self._data_folder.local_changes_path(into.cluster_id)).save(
+                {
+                    task_id: replace(change, task=change.task and reencrypt(change.task), base=reencrypt(change.base))
+                    for task_id, change in self.changes.items()
+                }
+            )
+
         async with self._lock:
             await self._load()
-            return (await self._build_table()).state
+            try:
+                if self.changes:
+                    await finish_in_thread(save)
+            except Unavailable as error:
+                raise StartFailed(error.message) from error
+            return await self._copy_state()
 
     # -- without a leader -----------------------------------------------------------------------------------------
 
@@ -128,7 +150,8 @@ class Standalone:
             before = self._replica.status
             if before is None or not before.replayed:
                 return  # with a part of its log, the node would repeat downloads that it has finished
-            table = await self._build_table()
+            state = await self._copy_state()
+            table = await finish_in_thread(LocalTable, state, self._local_node.member, self.changes)
             status = self._replica.status
             if status is not None and status.leader is None and status.applied == before.applied:
                 self._table = table
@@ -136,24 +159,23 @@ class Standalone:
                 self._replica.use_local(table.state)
                 log.info("working without a leader", unsynced_tasks=len(self.changes))
 
-    async def _build_table(self) -> LocalTable:
-        """Copy the state, with the tasks of a merge that is not finished and with the local changes."""
+    async def _copy_state(self) -> ClusterState:
+        """Copy the replicated state, with the tasks of a merge that is not finished."""
         assert self._local_node.membership is not None
         taken = snapshot.take(self._replica.committed)
         pending = await self._data_folder.pending_import(self._local_node.membership.cluster_id)
 
-        def build() -> LocalTable:
+        def build() -> ClusterState:
             state = snapshot.restore(snapshot.parts(taken))
-            if pending is not None or self.changes:
+            if pending is not None:
                 # After a merge, one member imports the state for all. This one has more than the others.
                 state.successor = None
-            if pending is not None:
                 older = merge_rules.export_commands(log_codec.decode_snapshot(pending.chunks), pending.source)
                 apply(state, Proposal(id="import", at=0, node="", commands=tuple(older)))
                 del state.recent_proposals["import"]
-            return LocalTable(state, self._local_node.member, self.changes)
+            return state
 
-        return await finish_in_thread(build, in_slot=False)
+        return await finish_in_thread(build)
 
     # -- with a leader --------------------------------------------------------------------------------------------
 
@@ -179,8 +201,8 @@ class Standalone:
         replica = self._replica
         commands = [
             _fitting(command)
-            for task_id, change in batch.items()
-            for command in hand_over_commands(task_id, change, replica.committed, replica.node_id)
+            for change in batch.values()
+            for command in hand_over_commands(change, replica.committed, replica.node_id)
         ]
         outcomes = await replica.propose_to_cluster(commands) if commands else []
         for command, outcome in zip(commands, outcomes, strict=True):
@@ -188,10 +210,10 @@ class Standalone:
                 raise Unavailable(outcome.detail)  # the merge takes the changes along
             if outcome is not None and outcome.code == "conflict" and isinstance(command, ImportTask):
                 del batch[command.imported.id]
-        if superseded := superseded_manifests(batch, replica.committed):
+        if unlisted := unlisted_manifests(batch.values(), replica.committed):
             # The user was told where these files are, so they must not be deleted as duplicates.
             with suppress(AriaClusterError):
-                await self._files.from_manifests(lambda manifests: manifests.forget(superseded))
+                await self._files.from_manifests(lambda manifests: manifests.forget(unlisted))
         for task_id in batch:
             del self.changes[task_id]
         self._unsaved |= dict.fromkeys(batch)
@@ -201,7 +223,7 @@ class Standalone:
 
     async def _load(self) -> None:
         assert self._local_node.membership is not None
-        journal = Journal(self._data_folder.log_folder(self._local_node.membership.cluster_id))
+        journal = Journal(self._data_folder.local_changes_path(self._local_node.membership.cluster_id))
         if self._journal is None or self._journal.path != journal.path:
             self.is_loaded, self._table, self._unsaved = False, None, {}
             self.changes = await asyncio.to_thread(journal.load)
@@ -218,5 +240,5 @@ class Standalone:
 
 def _fitting(command: Command) -> Command:
     if isinstance(command, ImportTask) and log_codec.encoded_size(command) > MAX_ROW_BYTES:
-        return msgspec.structs.replace(command, imported=merge_rules.without_history(command.imported))
+        return replace(command, imported=merge_rules.without_history(command.imported))
     return command

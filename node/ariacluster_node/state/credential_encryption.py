@@ -60,22 +60,12 @@ class CredentialStore:
         """Return the snapshot with its secrets encrypted for another cluster. Secrets that can't be decrypted stay as
         they are; their tasks will fail and ask for them."""
 
-        def convert(secret: str) -> str:
-            try:
-                return _encrypt_secret(new, _decrypt_secret(old, secret))
-            except InvalidInput:
-                return secret
-
-        def convert_task(task: Task) -> Task:
-            spec = credential_detection.map_secrets(task.spec, convert)
-            return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
-
         targets = (target.partition("://") for target in snapshot.settings.notify_targets)
-        notify = " ".join(f"{scheme}://{convert(secret)}" for scheme, _, secret in targets)
+        notify = " ".join(f"{scheme}://{_reencrypt_secret(old, new, secret)}" for scheme, _, secret in targets)
         return msgspec.structs.replace(
             snapshot,
             settings=msgspec.structs.replace(snapshot.settings, notify=notify),
-            tasks={task_id: convert_task(task) for task_id, task in snapshot.tasks.items()},
+            tasks={task_id: reencrypt_task(task, old, new) for task_id, task in snapshot.tasks.items()},
         )
 
     def _own_key(self) -> bytes:
@@ -92,6 +82,19 @@ def check_stored(stored: TaskSpec, request: TaskSpec) -> None:
     after, before = ({link.partition("?")[0] for link in identities(spec).values()} for spec in (stored, request))
     if origins_of(stored) != origins_of(request) or after != before:
         raise InvalidInput("input.ambiguous_login", field="url")
+
+
+def reencrypt_task(task: Task, old: bytes, new: bytes) -> Task:
+    """Return the task with its secrets encrypted for another cluster, see `CredentialStore.reencrypt`."""
+    spec = credential_detection.map_secrets(task.spec, lambda secret: _reencrypt_secret(old, new, secret))
+    return task if spec is task.spec else msgspec.structs.replace(task, spec=spec)
+
+
+def _reencrypt_secret(old: bytes, new: bytes, secret: str) -> str:
+    try:
+        return _encrypt_secret(new, _decrypt_secret(old, secret))
+    except InvalidInput:
+        return secret
 
 
 def _encrypt_secret(key: bytes, secret: str) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import shutil
 import signal
 from pathlib import Path
 from typing import Any
@@ -37,6 +38,13 @@ async def shown(node: Node, task_id: str, status: str, *, min_bytes: int = 0) ->
 
     task = await node.process.wait_until(has_state, f"{node.name} shows {task_id} as {status}", timeout=40)
     return dict(task or {})
+
+
+async def is_alive(node: Node) -> bool:
+    try:
+        return (await node.get("/livez"))[0] == 200
+    except aiohttp.ClientError:
+        return False
 
 
 async def rpc(node: Node, method: str, *params: Any) -> Any:
@@ -95,6 +103,8 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         await shown(alone, running, "downloading", min_bytes=1_500_000)
         await alone.kill()
         await alone.start("--no-mdns")
+        await alone.process.wait_until(lambda: is_alive(alone), "it serves", timeout=30)
+        early = await add(alone, server.url("/bytes/10/early"), 202, headers=["Authorization: Bearer secret"])
         await shown(alone, running, "downloading", min_bytes=1_500_000)
         assert (await rpc(alone, "tellStatus", paused))["result"]["status"] == "paused"
         assert (await alone.get(f"/tasks/{removed}"))[0] == 404
@@ -104,7 +114,7 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         await synced(alone)
         server.throttle(f"/bytes/{SIZE}/running", 10**9)
         other = others[0]
-        for task_id in (before, small, running):
+        for task_id in (before, small, running, early):
             task = await shown(other, task_id, "completed")
             assert (task["worker_name"], task["attempt"], task["unsynced"]) == (alone.name, 1, False)
             assert cluster.path(task).stat().st_size == task["total_bytes"]
@@ -156,3 +166,26 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
         # The laptop checks its folder after a hand-over, and would delete the file of a losing attempt.
         await shown(laptop, await add(laptop, server.url("/bytes/10/later"), 201, node=laptop.name), "completed")
         assert own_file.read_bytes() == server.body(paths[0])
+
+
+async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(tmp_path: Path) -> None:
+    async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as server:
+        nas = await cluster.leader()
+        [laptop] = [node for node in cluster.nodes if node is not nas]
+        await asyncio.to_thread(shutil.copytree, nas.data, tmp_path / "backup")
+        later = await add(laptop, "http://origin.invalid/later", 201, paused=True)
+        await nas.kill()
+        link = server.url("/bytes/10/alone", login=1)
+        alone = await add(laptop, link, 202, paused=True, headers=["X-Token: secret"])
+        laptop.process.pause()
+        await asyncio.to_thread(shutil.rmtree, nas.data)
+        await asyncio.to_thread((tmp_path / "backup").rename, nas.data)
+        await nas.start("--no-mdns")
+        await nas.ready()
+        cluster_id = (await nas.get("/cluster"))[1]["id"]
+        assert (await nas.post("/cluster/recover", {"confirm": cluster_id}))[0] == 200
+        laptop.process.resume()
+        await shown(nas, later, "paused")
+        await shown(nas, alone, "paused")
+        await nas.post(f"/tasks/{alone}/resume")
+        await shown(nas, alone, "completed")

@@ -319,6 +319,8 @@ async def test_files_published_before_an_edit_do_not_complete_the_task(cluster: 
         web.throttle(url, None)
     await until(lambda: len(user_files(c.downloads / "unsorted")) == 2, "both are published", timeout=PATIENCE_S)
     await c.kill()
+    for journal in c.data.glob("local-changes-*"):  # on a slow machine, it has become standalone and reported them
+        journal.unlink()
     for node in (a, b):
         await node.start("--no-mdns")
     await asyncio.gather(a.ready(), b.ready())

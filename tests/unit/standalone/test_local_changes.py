@@ -1,0 +1,119 @@
+"""The hand-over of a task that both a standalone node and its cluster have changed."""
+
+import secrets
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import CopyState, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands, unlisted_manifests
+from ariacluster_node.state import commands as c
+from ariacluster_node.state import snapshot
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.file_locations import copy_hash
+from ariacluster_node.state.state_machine import apply
+
+T = "a" * 16
+SPEC = TaskSpec(urls=("http://origin/file",))
+LAPTOP, NAS = (Member(id=name, name=name, address=name, port=1, raft_address=f"{name}:2") for name in ("laptop", "nas"))
+NEEDS_CLUSTER = c.Refusal("no_quorum", "")
+
+Step = c.Command | Callable[[Task], c.Command]
+
+
+def proposal(*commands: c.Command) -> c.Proposal:
+    return c.Proposal(id=secrets.token_hex(8), at=1000, node="", commands=commands)
+
+
+def edit(**fields: Any) -> Step:
+    return lambda task: c.Edit(T, replace(task.spec, **fields), spec_hash(task.spec))
+
+
+def complete(manifest: str) -> Step:
+    return lambda task: c.Complete(
+        T, task.attempt, Result(total_bytes=1, file_count=1, files=(FileEntry("f", 1),), manifest=manifest)
+    )
+
+
+def assign(node: str) -> Step:
+    return lambda task: c.Assign(T, task.attempt + 1, node, "")
+
+
+def play(state: ClusterState, steps: Sequence[Step], table: LocalTable | None = None) -> None:
+    for step in steps:
+        one = proposal(step(state.tasks[T]) if callable(step) else step)
+        assert (table.apply(one, NEEDS_CLUSTER) if table else apply(state, one)).outcomes == (None,)
+
+
+def apart(*common: Step) -> tuple[ClusterState, LocalTable]:
+    """Return a cluster whose task runs on the laptop, and the laptop's copy of it."""
+    cluster = ClusterState()
+    play(cluster, [c.Register(LAPTOP), c.Register(NAS), c.Submit(T, SPEC), assign("laptop"), c.Start(T, 1), *common])
+    return cluster, LocalTable(snapshot.restore(snapshot.parts(snapshot.take(cluster))), LAPTOP, {})
+
+
+def combined(*, here: Sequence[Step], there: Sequence[Step], common: Sequence[Step] = ()) -> tuple[Task, list[str]]:
+    """Return the task after the hand-over, and the manifests whose files are left to the user."""
+    cluster, table = apart(*common)
+    play(table.state, here, table)
+    play(cluster, there)
+    apply(cluster, proposal(*hand_over_commands(table.changes[T], cluster, "laptop")))
+    return cluster.tasks[T], unlisted_manifests(table.changes.values(), cluster)
+
+
+TAKEN_OVER = [c.Release(T, 1, ""), assign("nas"), c.Start(T, 2)]
+
+
+def test_edits_of_both_sides_and_a_new_link_are_kept() -> None:
+    here: list[Step] = [edit(out="renamed"), c.Relink(T, ("http://mirror/file",)), c.Pause(T)]
+    task, _ = combined(here=here, there=[edit(priority=Priority.HIGH)])
+    assert task.spec == TaskSpec(urls=("http://mirror/file",), out="renamed", priority=Priority.HIGH)
+    assert (task.state, task.data_node) == (TaskState.PAUSED, "laptop")
+
+
+def test_resume_ends_a_pause_of_the_cluster_but_progress_does_not() -> None:
+    assert combined(here=[c.Pause(T), c.Resume(T)], there=[c.Pause(T)])[0].state is TaskState.PENDING
+    assert combined(here=[c.Start(T, 1, 99)], there=[c.Pause(T)])[0].state is TaskState.PAUSED
+
+
+def test_cancellation_in_the_cluster_survives_a_retry_that_did_not_know_it() -> None:
+    assert combined(here=[c.Cancel(T), c.Retry(T)], there=[c.Cancel(T)])[0].state is TaskState.CANCELED
+
+
+def test_finished_files_complete_a_task_that_was_taken_over() -> None:
+    here: list[Step] = [
+        c.Pause(T),
+        c.Resume(T),
+        assign("laptop"),
+        c.Pause(T),
+        c.Resume(T),
+        assign("laptop"),
+        complete("own"),
+    ]
+    task, unlisted = combined(here=here, there=TAKEN_OVER)
+    assert (task.state, task.node, unlisted) == (TaskState.COMPLETED, "laptop", [])
+
+
+def test_finished_files_that_the_cluster_does_not_take_are_left_to_the_user() -> None:
+    assert combined(here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == ["own"]
+    assert combined(here=[complete("own")], there=[edit(node="nas")])[1] == ["own"]
+
+
+def test_second_download_replaces_the_lost_files() -> None:
+    def lose(task: Task) -> c.Command:
+        expected = copy_hash(task.copies[0])
+        return c.ReportCopy(task=T, folder="laptop", manifest="lost", expected=expected, state=CopyState.DAMAGED)
+
+    here: list[Step] = [lose, c.Retry(T), assign("laptop"), complete("again")]
+    task, unlisted = combined(common=[complete("lost")], here=here, there=[edit(deliver_to="nas")])
+    assert (task.state, task.result and task.result.manifest, unlisted) == (TaskState.DELIVERING, "again", [])
+
+
+def test_task_stays_own_after_a_part_of_the_changes_was_handed_over() -> None:
+    _, table = apart()
+    new = "b" * 16
+    play(table.state, [c.Submit(new, SPEC)], table)
+    del table.changes[new]
+    play(table.state, [c.Assign(new, 1, "laptop", "")], table)
