@@ -44,6 +44,7 @@ async def node_on_this_machine(client: "NodeClient") -> str:
         if not node.witness and is_this_machine(node.address)
         if node.status != "offline" or node.name == socket.gethostname()
     ]
+    own = [node for node in own if node.status != "offline"] or own
     if len(own) > 1:
         asked = (await client.status()).node.id
         own = [node for node in own if node.id == asked] or own

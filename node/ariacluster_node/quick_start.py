@@ -128,7 +128,8 @@ async def wait_until_ready(node: RunningNode) -> None:
 
 
 def _add(node: RunningNode, for_add: Sequence[str]) -> list[str]:
-    return _command("--url", node.url, "add", "--watch", "--node", node.name, *for_add)
+    # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
+    return _command("--url", node.url, "add", "--watch", "--node", node.name, "--deliver-to", "here", *for_add)
 
 
 def _command(*arguments: str) -> list[str]:

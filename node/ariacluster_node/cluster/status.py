@@ -101,14 +101,15 @@ class OnlyCopies:
         replica.watch(self._on_applied)
 
     def on(self, node: str) -> OnlyCopiesResource | None:
-        """Return the downloads that no other node has; None if there are none."""
+        """Return the downloads that no other node has, except those that are away or draining; None if there are none."""
         state = self._replica.state
         if self._tasks is None:
             self._tasks, self._bytes = defaultdict(dict), defaultdict(int)
             for task in state.tasks.values():
                 self._count(None, task)
         own = state.members[node].folder
-        others = {member.folder for member in state.members.values() if member.id != node and not member.witness}
+        staying = (one for one in state.members.values() if not (one.lost_since or one.vote_released or one.witness))
+        others = {member.folder for member in staying if member.id != node and member.drain_until is None}
         groups = {folders: ids for folders, ids in self._tasks.items() if own in folders and others.isdisjoint(folders)}
         first = islice((task_id for ids in groups.values() for task_id in ids), MAX_NAMED_COPIES)
         if not (names := [shorten(name_of(state.tasks[task_id]), MAX_NAME_CHARS) for task_id in first]):
@@ -251,8 +252,11 @@ class ClusterStatus:
         )
 
     def _missing(self) -> list[NamedId]:
-        status = self._replica.status
-        return [NamedId(node, self._replica.state.name_of(node)) for node in (status.missing if status else ())]
+        status, membership = self._replica.status, self._local_node.membership
+        missing = status.missing if status else ()
+        if status and membership and self._replica.standalone and not status.voters:  # it has never got the log
+            missing = tuple(node for node in membership.peers if node != status.me)
+        return [NamedId(node, self._replica.state.name_of(node)) for node in missing]
 
     def _absence_problems(self) -> list[str]:
         """Say that this node works on its own, or else which nodes are offline although they should be on."""
@@ -261,7 +265,7 @@ class ClusterStatus:
             alone = message(
                 "cluster.standalone", reason=lost or "cluster.no_majority_some", node=self._local_node.member.name
             )
-            names = [node.name for node in cluster.missing] if lost else []
+            names = [node.name for node in cluster.missing] if lost or not cluster.voters else []
             return [message("cluster.recover_hint", reason=alone, nodes=names, n=len(names)) if names else alone]
         # Reports come through the leader, so nodes look offline during an election and for a moment after it.
         gone = [

@@ -91,12 +91,14 @@ def _coming(task: Task, folders: Folders) -> set[str]:
 
 
 def lacks_copies(task: Task, folders: Folders) -> bool:
-    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders."""
+    """Return whether the task has fewer copies than it asks for, even with those on their way. `all` spares lost folders.
+    A machine that is asleep keeps its copy, or can get one when it wakes."""
     if task.result is None or not task.spec.copies or task.state in INACTIVE:
         return False
-    stored = stored_folders(task, folders)
+    asleep = {name for name, one in folders.items() if not one.takes_files and one.members[0].absence == "asleep"}
+    stored = stored_folders(task, folders) | asleep & {copy.folder for copy in copies_with_files(task, folders)}
     required = sum(not folder.is_lost for folder in folders.values()) if task.spec.copies == ALL else task.spec.copies
-    return not stored or len(stored | _coming(task, folders)) < int(required)
+    return not stored or len(stored | asleep | _coming(task, folders)) < int(required)
 
 
 def is_followed(spec: TaskSpec) -> bool:

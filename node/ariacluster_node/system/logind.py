@@ -17,6 +17,9 @@ log = structlog.get_logger()
 CALL_TIMEOUT_S = 2.0
 """Seconds until logind must have answered. A stopping node waits for a call that is under way."""
 
+RETRY_DELAY_S = 2.0
+"""Seconds until logind is asked again. It may be busy after waking, or restarting."""
+
 _MANAGER = DBusAddress("/org/freedesktop/login1", "org.freedesktop.login1", "org.freedesktop.login1.Manager")
 _SIGNAL = {"type": "signal", "path": _MANAGER.object_path, "interface": _MANAGER.interface, "member": "PrepareForSleep"}
 _INHIBIT = ("sleep", "Aria Cluster", "Hands over its vote to another node", "delay")
@@ -25,22 +28,28 @@ _INHIBIT = ("sleep", "Aria Cluster", "Hands over its vote to another node", "del
 async def watch_sleep(before_sleep: Callable[[], Awaitable[None]], after_sleep: Callable[[], None]) -> None:
     """Until cancelled, hold each suspend back until `before_sleep` has returned, or for as long as logind allows. Call
     `after_sleep` when the machine is awake again, also if the suspend has failed. Return if there is no logind."""
-    with contextlib.ExitStack() as cleanup:
-        logind = _Logind(cleanup)
+    has_logind = False
+    while True:
         try:
-            await finish_in_thread(logind.connect)
-            while True:
-                await finish_in_thread(logind.lock)
-                await logind.wait_until(sleeps=True)
-                try:
-                    await before_sleep()
-                    logind.unlock()
-                    await logind.wait_until(sleeps=False)
-                finally:
-                    after_sleep()
+            with contextlib.ExitStack() as cleanup:
+                logind = _Logind(cleanup)
+                await finish_in_thread(logind.connect)
+                while True:
+                    await finish_in_thread(logind.lock)
+                    has_logind = True
+                    await logind.wait_until(sleeps=True)
+                    try:
+                        await before_sleep()
+                        logind.unlock()
+                        await logind.wait_until(sleeps=False)
+                    finally:
+                        after_sleep()
         # jeepney raises `ValueError` if the bus rejects this user, and `RuntimeError` for an address that it can't use.
         except (OSError, DBusErrorResponse, ValueError, RuntimeError) as error:
             log.debug("suspends are not announced", reason=str(error))
+            if not (has_logind or isinstance(error, TimeoutError)):
+                return
+        await asyncio.sleep(RETRY_DELAY_S)
 
 
 class _Logind:

@@ -43,6 +43,17 @@ async def test_only_logind_announces_a_suspend(tmp_path: Path, monkeypatch: pyte
         await processes.until(lambda: not logind.is_locked, "the lock ends with the node")
 
 
+async def test_slow_answer_of_logind_is_not_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ariacluster_node.system.logind.CALL_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("ariacluster_node.system.logind.RETRY_DELAY_S", 0.0)
+    async with stand_in.system_bus(tmp_path) as logind:
+        monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", logind.address)
+        await logind.start()
+        async with background_tasks(watch_sleep(asyncio.Event().wait, lambda: None)):  # type: ignore[arg-type]
+            await logind.ignore_request()
+            await logind.grant_lock()
+
+
 async def test_node_hands_over_its_vote_before_a_suspend_and_gets_it_back(tmp_path: Path) -> None:
     desktop, laptop = (Node(name, tmp_path, "suspend") for name in ("desktop", "laptop"))
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from jeepney import DBusAddress, HeaderFields, message_bus, new_method_return, new_signal
+from jeepney import DBusAddress, HeaderFields, Message, message_bus, new_method_return, new_signal
 from jeepney.io.blocking import DBusConnection, open_dbus_connection
 
 from tests.support import processes
@@ -36,9 +36,17 @@ class Logind:
         """Wait until the client asks to delay suspends, and allow it."""
         await asyncio.to_thread(self._grant_lock)
 
-    def _grant_lock(self) -> None:
+    async def ignore_request(self) -> None:
+        """Wait until the client asks to delay suspends, and don't answer."""
+        await asyncio.to_thread(self._next_request)
+
+    def _next_request(self) -> Message:
         while (call := self._bus.receive(timeout=20)).header.fields.get(HeaderFields.member) != "Inhibit":
             pass
+        return call
+
+    def _grant_lock(self) -> None:
+        call = self._next_request()
         assert (call.body[0], call.body[3]) == ("sleep", "delay")
         self.client = call.header.fields[HeaderFields.sender]
         self.close()

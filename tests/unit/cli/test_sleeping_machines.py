@@ -77,8 +77,10 @@ async def test_only_copies_follow_tasks_and_members(site: ServedSite, run: Run) 
     status = site.leader().cluster_status
     assert status.node("alpha").only_copies == OnlyCopiesResource(count=1, total_bytes=20, names=["two.iso"])
     alpha = site.leader().replica.state.members[site.leader().me.id]
-    await site.commit(Register(replace(alpha, id="f" * 8, name="same-folder")))
+    await site.commit(Register(replace(alpha, id="f" * 8, name="same-folder", drain_until=None)))
     assert status.node("alpha").only_copies is None
+    await site.commit(ReleaseVote("f" * 8))
+    assert status.node("alpha").only_copies is not None, "a machine that is switched off is no help"
 
 
 async def test_here_is_the_node_that_gets_the_request(site: ServedSite) -> None:

@@ -14,6 +14,7 @@ from ariacluster_node.state.commands import (
     Drain,
     MarkLost,
     Pause,
+    ReleaseVote,
     Retry,
     SetFolder,
     Start,
@@ -57,6 +58,17 @@ def test_shared_folder_is_one_copy(wish: dict[str, Any], expected: str) -> None:
     cluster = CopyCluster("abc", b=SHARED)
     cluster.download(**wish)
     assert cluster.settle() == expected
+
+
+@pytest.mark.parametrize("sleeper", "ab")
+@pytest.mark.parametrize("suspends", [True, False])
+def test_copy_on_a_sleeping_machine_is_not_missed(sleeper: str, suspends: bool) -> None:
+    cluster = CopyCluster("ab")
+    cluster.download(copies=2)
+    cluster.settle()
+    cluster.apply(ReleaseVote(sleeper, suspends))
+    cluster.apply(MarkLost(sleeper, 1))
+    assert lacks_copies(cluster.task, cluster.folders) is not suspends
 
 
 @pytest.mark.parametrize("loss", [MarkLost("a", 1), SetFolder("a", "", True), Unregister("a")], ids=repr)
