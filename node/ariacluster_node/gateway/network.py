@@ -310,6 +310,11 @@ class _Protocol(ResponseHandler):
     writer: asyncio.StreamWriter
     """Would close the connection if it were collected."""
 
+    def is_connected(self) -> bool:
+        """aiohttp asks before it reuses a connection. One from an address that this machine has lost would hang silently."""
+        source = self.writer.get_extra_info("sockname")
+        return super().is_connected() and source is not None and is_this_machine(source[0])
+
 
 class _Connector(aiohttp.TCPConnector):
     allowed_protocol_schema_set = frozenset({"http", "https", "ftp"})  # an HTTP proxy can fetch FTP links

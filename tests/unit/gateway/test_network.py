@@ -155,3 +155,20 @@ async def test_idle_connections_are_limited(network: Network, monkeypatch: pytes
     async with listening(serve) as address:
         await asyncio.gather(*(fetch(network, f"http://{address}/") for _ in range(5)))
         await until(lambda: len(closed) == 3, "all but two connections to close")
+
+
+async def test_connection_from_a_lost_address_is_not_reused(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    connections: list[asyncio.StreamWriter] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connections.append(writer)
+        while await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx")
+
+    async with listening(serve) as address:
+        for _ in range(2):
+            await fetch(network, f"http://{address}/")
+        assert len(connections) == 1
+        monkeypatch.setattr(network_module, "is_this_machine", lambda _: False)
+        assert await fetch(network, f"http://{address}/") == b"x"
+        assert len(connections) == 2
