@@ -141,7 +141,7 @@ def cluster_details(cluster: ClusterResource, width: int) -> list[Text]:
     ]
     facts = [
         ("id", Text(plain(cluster.id))),
-        ("mode", Text("private (away from home)" if cluster.private else plain(cluster.mode))),
+        ("mode", Text("private" if cluster.private else plain(cluster.mode))),
         ("members", Text(str(cluster.members))),
         ("voters", Text(str(cluster.voters))),
         ("leader", Text(f"{LEADER} {plain(cluster.leader.name)}" if cluster.leader else "none right now")),

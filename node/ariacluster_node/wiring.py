@@ -222,6 +222,7 @@ class Wiring:
             adapters.peer_client,
             clock,
             multicast=settings.mdns,
+            before_first_cluster=self.home_networks.record_first,
             invited_by=tuple(settings.join),
         )
         self.standalone = Standalone(replica, self.local_node, adapters.data_folder, adapters.stored_files)
@@ -237,7 +238,12 @@ class Wiring:
         )
         self.voter_changes = VoterChanges(replica, clock)
         self.lost_node_monitor = LostNodeMonitor(
-            replica, self.node_status, clock, node_timeout=settings.node_timeout, forget_after=settings.forget_after
+            replica,
+            self.node_status,
+            clock,
+            lambda: self.home_networks.private,
+            node_timeout=settings.node_timeout,
+            forget_after=settings.forget_after,
         )
         self.task_scheduler = TaskScheduler(replica, self.node_status, clock, node_timeout=settings.node_timeout)
 

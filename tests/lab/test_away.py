@@ -167,9 +167,9 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         await lab.until(united, "the NAS has all tasks")
 
 
-async def test_new_router_silences_only_a_laptop_that_is_alone() -> None:
-    """Two laptops get new addresses and find each other. The owner of a lone one says that this network is home.
-    A container on a laptop notices nothing."""
+async def test_new_router_silences_laptops_until_their_owner_calls_it_home() -> None:
+    """Two laptops get new addresses and find each other; it is enough to tell one of them that this network is home.
+    A lone one has to be told, too. A container on a laptop notices nothing."""
     async with Lab(hosts=4) as lab:
         *laptops, container = lab.hosts
         one, other, lone = laptops
@@ -195,6 +195,17 @@ async def test_new_router_silences_only_a_laptop_that_is_alone() -> None:
             await connect(host)
         await until_private(lab, *laptops)
         await lab.heal()
+
+        async def together() -> bool:
+            nodes = [node for host in (one, other) for node in await host.get("/nodes")]
+            return {(node["status"], node["address"]) for node in nodes} == {
+                ("online", one.address),
+                ("online", other.address),
+            }
+
+        await lab.until(together, "the two laptops work together", within=20)
+        assert [await get(new, host, "/livez") for host in laptops] == [403, 403, 403]
+        await one.post("/cluster/home", {})
         await until_private(lab, one, other, private=False)
         assert [await get(new, host, "/livez") for host in (one, other, lone, container)] == [200, 200, 403, 200]
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+from collections.abc import Awaitable, Callable
 
 import structlog
 
@@ -35,7 +36,8 @@ LEADERLESS_S = 10.0
 
 
 class Bootstrap:
-    """Joins or creates a cluster. `invited_by`: API addresses to join instead of listening."""
+    """Joins or creates a cluster. `invited_by`: API addresses to join instead of listening. `before_first_cluster` is
+    awaited just before a new node becomes a member."""
 
     def __init__(
         self,
@@ -45,6 +47,7 @@ class Bootstrap:
         clock: Clock,
         *,
         multicast: bool,
+        before_first_cluster: Callable[[], Awaitable[None]],
         invited_by: tuple[str, ...] = (),
     ) -> None:
         self._local_node = local_node
@@ -52,6 +55,7 @@ class Bootstrap:
         self._peer_client = peer_client
         self._clock = clock
         self._multicast = multicast
+        self._before_first_cluster = before_first_cluster
         self.invited_by = invited_by
         self.waiting_for = ""
         """A message about what keeps this node from joining a cluster; empty if nothing does."""
@@ -67,6 +71,7 @@ class Bootstrap:
             log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
             return known
         membership = await (self._join_invited() if self.invited_by else self._join_or_create())
+        await self._before_first_cluster()
         await self._local_node.save_membership(membership)
         self.waiting_for = ""
         return membership

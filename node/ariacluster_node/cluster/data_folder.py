@@ -117,13 +117,13 @@ class DataFolder:
         """Replace the permissions; on the disk when this returns."""
         await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
 
-    async def home_networks(self) -> list[str] | None:
-        """Return the names of a laptop's home networks; None before its first one. A damaged file names none."""
+    async def home_networks(self) -> list[str]:
+        """Return the names of a laptop's home networks. A missing or damaged file names none."""
         try:
             saved = await asyncio.to_thread(self._load, "home-networks.json", _SavedHomes)
         except StartFailed:
             return []
-        return saved.networks if saved else None
+        return saved.networks if saved else []
 
     async def save_home_networks(self, names: list[str]) -> None:
         """Replace the home networks; on the disk when this returns."""

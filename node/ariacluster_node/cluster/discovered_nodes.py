@@ -82,19 +82,22 @@ class DiscoveredNodes:
 
     def nodes(self) -> list[NodeInfo]:
         """Return the other nodes, sorted by id; see `only`."""
-        return [node for node in self.all_nodes() if self._is_considered(node.api_address)]
+        return self.all_nodes(self._is_considered)
 
     def _is_considered(self, api_address: str) -> bool:
         return self.only is None or api_address in self.only
 
-    def all_nodes(self) -> list[NodeInfo]:
+    def all_nodes(self, is_at: Callable[[str], bool] = lambda _: True) -> list[NodeInfo]:
         """Return the other nodes, sorted by id. A node's own report counts if it is newer than its announcement: after a
-        network failure, multicast can be outdated for a minute."""
+        network failure, multicast can be outdated for a minute. `is_at` selects the API addresses beforehand, so that
+        the last announcement of a laptop that has become private doesn't hide its new address."""
         since = self._clock.monotonic() - EXPIRE_S
         self._reported = {key: report for key, report in self._reported.items() if report.at > since}
         self._own_reports = {node: report for node, report in self._own_reports.items() if report.at > since}
-        known = {report.node_id: report for report, _ in self._reported.values()}
+        known = {report.node_id: report for report, _ in self._reported.values() if is_at(report.api_address)}
         for node, announced in self._read_announcements().items():
+            if not is_at(announced.node.api_address):
+                continue
             own = self._own_reports.get(node, announced)
             # A report from another address may come from a copy of the node, so it doesn't replace the announcement.
             is_newer = own.at > announced.at and own.node.api_address == announced.node.api_address

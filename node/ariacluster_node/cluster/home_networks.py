@@ -1,7 +1,8 @@
 """Keep a laptop private while it is away from home: it then serves only its own machine and its members.
 
-A network is home if the laptop was on it when it became a member, if a member on it has proved that it knows the cluster's
-key, or if the owner says so. Any other network is foreign from the first moment, so strangers never get a head start.
+A network is home if the laptop was on it when it entered its first cluster, if a member that is at home on it has proved
+that it knows the cluster's key, or if the owner says so. Any other network is foreign from the first moment, so strangers
+never get a head start.
 """
 
 import asyncio
@@ -31,6 +32,9 @@ POLL_INTERVAL_S = 1.0
 
 MAX_AGE_MS = 100
 """Time for which a look at the networks is reused. No machine gets into another network that fast."""
+
+ROUTER_LOOKS = 20
+"""Looks, `MAX_AGE_MS` apart, in which a new node waits for the router's MAC address. The kernel asks once a second."""
 
 SEARCH_INTERVAL_S = 2.0
 """Seconds between a private node's searches for members."""
@@ -64,7 +68,7 @@ class HomeNetworks:
         self._read_networks = read_networks
         self._networks: list[AttachedNetwork] = []
         self._read_at: int | None = None
-        self._homes: list[str] | None = None  # None until the first network
+        self._homes: list[str] | None = None  # None until they are loaded or recorded
         self._home_for_now: set[str] = set()  # names that other networks may have, too
         self._members: set[str] = set()  # API addresses
         self._lock = asyncio.Lock()
@@ -80,14 +84,30 @@ class HomeNetworks:
         if self._read_networks is None or local_node.membership is None or local_node.member.machine != "laptop":
             return False
         async with self._lock:
-            if self._read_at is None:
+            if self._homes is None:
                 self._homes = await self._data_folder.home_networks()
             # Unlike the monotonic clock, this one goes on while the machine sleeps.
             now = self._clock.now()
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
-                await self._follow(await asyncio.to_thread(self._read_networks))
+                self._follow(await asyncio.to_thread(self._read_networks))
                 self._read_at = now
         return self.private
+
+    @property
+    def has_network(self) -> bool:
+        """Whether the last `is_private` found a network."""
+        return bool(self._networks)
+
+    async def record_first(self) -> None:
+        """Make the present networks the only homes. A node of any kind does this, because it may become a laptop later."""
+        if self._read_networks is None:
+            return
+        for _ in range(ROUTER_LOOKS):
+            self._networks = await asyncio.to_thread(self._read_networks)
+            if all(network.is_distinct for network in self._networks):
+                break
+            await asyncio.sleep(MAX_AGE_MS / 1000)
+        await self._remember(self._networks)
 
     async def set_home(self, is_home: bool) -> None:
         """Make the present networks home, or forget them. Raises `Conflict` if there are none, or if it makes no difference."""
@@ -110,14 +130,12 @@ class HomeNetworks:
                 await self._discovered.announce()
             await asyncio.sleep(until_next(POLL_INTERVAL_S))
 
-    async def _follow(self, networks: list[AttachedNetwork]) -> None:
+    def _follow(self, networks: list[AttachedNetwork]) -> None:
         changed = [network.name for network in networks] != [network.name for network in self._networks]
         self._networks = networks
         if changed:
             self._home_for_now.clear()
             self._members.clear()
-        if self._homes is None:
-            await self._remember(networks)
         self._decide()
         if changed:
             self._wake()
@@ -126,9 +144,10 @@ class HomeNetworks:
         names = {network.name for network in networks}
         self._home_for_now = self._home_for_now | names if is_home else set()
         added = [network.name for network in networks if network.is_distinct and is_home]
-        if is_home and not added:
+        homes = [*(name for name in self._homes or () if name not in names), *added][-MAX_HOMES:]
+        if homes == self._homes:
             return
-        self._homes = [*(name for name in self._homes or () if name not in names), *added][-MAX_HOMES:]
+        self._homes = homes
         try:
             await self._data_folder.save_home_networks(self._homes)
         except StartFailed as error:
@@ -160,8 +179,7 @@ class HomeNetworks:
         known = {node: address for node, address in membership.api_addresses.items() if node != me.id}
         if not known or not networks:
             return
-        others = [member for member in self._replica.state.members.values() if member.id != me.id]
-        laptops = [member for member in others if member.machine == "laptop"]
+        laptops = [one for one in self._replica.state.members.values() if one.id != me.id and one.machine == "laptop"]
         self._discovered.query()
         announced = [
             node.api_address
@@ -172,9 +190,8 @@ class HomeNetworks:
         candidates = list(dict.fromkeys([*known.values(), *announced, *calling]))[:MAX_CANDIDATES]
         answers = await asyncio.gather(*map(self._ask, candidates))
         members = {address: place for address, place in zip(candidates, answers, strict=True) if place}
-        # Laptops that travel together must not take a café for their home. But if there are only laptops, nobody else can tell.
-        only_laptops = bool(others) and laptops == others
-        hosts = [_host(address) for address, place in members.items() if place == "home" or only_laptops]
+        # Laptops that travel together must not take a café for their home.
+        hosts = [_host(address) for address, place in members.items() if place == "home"]
         homes = await asyncio.to_thread(lambda: {found for host in hosts if (found := network_of(host, networks))})
         await self.is_private()
         async with self._lock:

@@ -5,7 +5,8 @@ records in the log that a member is lost after `node_timeout`, and removes it af
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
+import math
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 import msgspec
@@ -147,14 +148,23 @@ class NodeStatuses:
 
 class LostNodeMonitor:
     """Marks and removes lost members. Runs on every node, but acts only on the leader. The times (s) apply unless the cluster
-    has its own."""
+    has its own. `is_private`: see `HomeNetworks`."""
 
     def __init__(
-        self, replica: Replica, node_status: NodeStatuses, clock: Clock, *, node_timeout: float, forget_after: float
+        self,
+        replica: Replica,
+        node_status: NodeStatuses,
+        clock: Clock,
+        is_private: Callable[[], bool],
+        *,
+        node_timeout: float,
+        forget_after: float,
     ) -> None:
         self._replica = replica
         self._node_status = node_status
         self._clock = clock
+        self._is_private = is_private
+        self._private_at = -math.inf
         self._node_timeout = node_timeout
         self._forget_after = forget_after
 
@@ -186,12 +196,18 @@ class LostNodeMonitor:
     def _decide(self, status: ConsensusStatus) -> list[Command]:
         state = self._replica.state
         node_timeout, forget_after = state.settings.node_timeout, state.settings.forget_after
+        forget_after = self._forget_after if forget_after is None else forget_after
+        if self._is_private():
+            self._private_at = self._clock.monotonic()
+        # Away from home, a leader can't see the nodes that stayed there, so only its time at home counts.
+        if self._clock.monotonic() - self._private_at <= min(forget_after, MIN_OFFLINE_S):
+            forget_after = math.inf
         commands = find_lost_members(
             self._node_status.views(),
             self._clock.now(),
             voters=status.voters,
             node_timeout=self._node_timeout if node_timeout is None else node_timeout,
-            forget_after=self._forget_after if forget_after is None else forget_after,
+            forget_after=forget_after,
         )
         if status.term > state.term:
             commands.insert(0, RecordLeader(status.me, status.term))

@@ -280,7 +280,7 @@ class ClusterStatus:
 
     def _cluster_problems(self) -> list[str]:
         if self._home_networks.private:  # away from home, nobody is missing, and nothing needs a recovery
-            problems = [message("cluster.private")]
+            problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
         else:
             problems = [waiting] if (waiting := self._bootstrap.waiting_for) else self._absence_problems()
         if self._discovered.duplicate_ids:

@@ -124,7 +124,7 @@ class Doctor:
                 on_progress("Listening for other nodes")
             result = await multicast_task
             if response and response.status.cluster.private:
-                yield skipped(other_nodes.CHECK, "Skipped: this laptop is away from home.")
+                yield skipped(other_nodes.CHECK, "Skipped: this laptop is not on its home network.")
             else:
                 for finding in self._evaluate(multicast.CHECK, lambda: _evaluate_multicast(result, settings, own)):
                     yield finding

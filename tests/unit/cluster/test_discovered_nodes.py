@@ -125,6 +125,14 @@ async def test_copy_does_not_replace_announced_node(here: Here) -> None:
     assert [other.address for other in here.lan.nodes()] == ["m"]
 
 
+async def test_old_announcement_hides_no_member_from_a_private_node(here: Here) -> None:
+    here.fake_multicast.entries["m"] = discovered("m")
+    here.lan.add(discovered("m", address="new"), itself=True)
+    here.lan.add(discovered("m"))
+    here.lan.only = {"new:8000"}
+    assert [other.address for other in here.lan.nodes()] == ["new"]
+
+
 async def test_latest_report_counts(here: Here) -> None:
     here.lan.add(discovered("m", address="one"))
     here.lan.add(discovered("m", address="two"))

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable
 from ipaddress import ip_interface
+from itertools import chain, repeat
 
 import msgspec
 import pytest
@@ -13,7 +14,7 @@ from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.state.commands import Register
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import WELCOME, FakeSite, until
+from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
 
 ADDRESSES = (ip_interface("127.0.0.1/8"),)
 """Loopback, so that the beacon stays on this machine."""
@@ -53,8 +54,44 @@ async def laptop() -> Laptop:
     site = FakeSite(multicast=True)
     await site.up("abn")
     laptop = Laptop(site)
-    assert not await laptop.is_private_on(HOME), "the first network is home"
+    laptop.networks = [HOME]
+    await laptop.homes.record_first()
+    assert not await laptop.is_private_on(HOME)
     return laptop
+
+
+@pytest.mark.parametrize(
+    ("looks", "homes"),
+    [([[HOME]], [HOME.name]), ([[NO_ANSWER], [HOME]], [HOME.name]), ([[NO_ANSWER]] * 2, []), ([[]], [])],
+)
+async def test_node_of_any_kind_records_its_homes_only_with_its_first_cluster(
+    monkeypatch: pytest.MonkeyPatch, looks: list[list[AttachedNetwork]], homes: list[str]
+) -> None:
+    monkeypatch.setattr(home_networks, "ROUTER_LOOKS", 2)
+    node = SiteNode(FakeSite(), "a", membership=None)
+    await node.data_folder.save_home_networks([CAFE.name])
+    node.home_networks._read_networks = chain(looks, repeat([CAFE])).__next__
+    await node.bootstrap.run()
+    node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
+    await node.bootstrap.run()
+    await node.local_node.save_membership(node.bootstrap.create_membership(recovered_from="old"))
+    assert await node.home_networks.is_private()
+    assert await node.data_folder.home_networks() == homes
+
+
+async def test_member_without_saved_homes_has_none(laptop: Laptop) -> None:
+    (laptop.node.data_folder.path / "home-networks.json").unlink()
+    laptop.restart()
+    assert await laptop.is_private_on(CAFE)
+
+
+@pytest.mark.parametrize(("networks", "code"), [([CAFE], "cluster.private"), ([], "cluster.no_network")])
+async def test_only_a_laptop_on_a_network_is_told_to_call_it_home(
+    laptop: Laptop, networks: list[AttachedNetwork], code: str
+) -> None:
+    laptop.node.cluster_status._home_networks = laptop.homes
+    assert await laptop.is_private_on(*networks)
+    assert laptop.node.cluster_status.status().problem_codes[0] == code
 
 
 async def test_only_home_networks_are_served_also_after_a_restart(laptop: Laptop) -> None:
@@ -93,7 +130,8 @@ async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
     monkeypatch.setattr(home_networks, "network_of", on_link)
     monkeypatch.setattr(home_networks, "SEARCH_INTERVAL_S", 0.01)
     site, node = laptop.site, laptop.site.nodes["b"]
-    await site.commit(Register(msgspec.structs.replace(node.me, machine="laptop", port=9)))
+    for member in (node.me, site.nodes["n"].me):
+        await site.commit(Register(msgspec.structs.replace(member, machine="laptop", port=9)))
     await laptop.node.local_node._update_membership(api_addresses={node.me.id: node.api_address})
     laptop.node.discovered.add(node.local_node.announcement())
     node.home_networks.private = other == "travels along"

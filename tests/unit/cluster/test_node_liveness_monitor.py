@@ -35,7 +35,14 @@ class Looks:
 
 
 def monitor(site: FakeSite, node: SiteNode) -> LostNodeMonitor:
-    return LostNodeMonitor(node.replica, node.node_status, site.clock, node_timeout=TIMEOUT, forget_after=FORGET)
+    return LostNodeMonitor(
+        node.replica,
+        node.node_status,
+        site.clock,
+        lambda: node.home_networks.private,
+        node_timeout=TIMEOUT,
+        forget_after=FORGET,
+    )
 
 
 @pytest.fixture
@@ -158,6 +165,18 @@ async def test_changed_timeouts_apply_at_once(site: FakeSite) -> None:
     await until(lambda: missed(site, "c") > 0)
     await away(site, "c", 60)
     await until(lambda: site.nodes["c"].me.id not in site.nodes["a"].replica.state.members)
+
+
+async def test_only_time_at_home_counts_for_removing_a_node(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    leader, gone = site.leader(), site.nodes["c"].me.id
+    for private, seconds in ((True, 2 * FORGET), (True, 2 * FORGET), (False, FORGET - 1)):
+        leader.home_networks.private = private
+        await away(site, "c", seconds)
+        await looked(site, monkeypatch)
+        assert gone in leader.replica.state.members
+    assert missed(site, "c") > 0, "its tasks move all the same"
+    await away(site, "c", 2)
+    await until(lambda: gone not in leader.replica.state.members)
 
 
 async def test_failed_mark_is_retried(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

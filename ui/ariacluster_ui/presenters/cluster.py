@@ -23,6 +23,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "version": status.version,
         "cluster": status.cluster.name,
         "private": status.cluster.private,
+        "away": "cluster.private" in status.problem_codes,
         "mode": status.cluster.mode,
         "leader": {"id": leader.id, "name": leader.name} if leader else None,
         "alone": status.cluster.works_alone,

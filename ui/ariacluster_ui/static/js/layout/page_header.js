@@ -105,7 +105,7 @@ export default {
       <Icon :name="p.icon"/>
       <p><template v-for="(part, i) in p.parts"><b v-if="i === 1 && part"><bdi>{{ part }}</bdi></b><template v-else>{{ part }}</template></template></p>
       <a v-if="p.to" :href="url(p.to)">{{ p.name ? t('problem.view') : t('problem.view_all') }}</a>
-      <button v-if="!row && summary.private" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
+      <button v-if="!row && summary.away" type="button" @click="$emit('home')">{{ t('problem.home') }}</button>
       <button v-if="!row && problemRows.length > 1" type="button" :aria-expanded="expanded" @click="expanded = !expanded">{{ t('problem.more', {n: problemRows.length - 1}) }}</button>
     </div>
   </div>
