@@ -71,6 +71,7 @@ class HomeNetworks:
         self._homes: list[str] | None = None  # None until they are loaded or recorded
         self._home_for_now: set[str] = set()  # names that other networks may have, too
         self._members: set[str] = set()  # API addresses
+        self._awaits_first = False
         self._lock = asyncio.Lock()
         self._wake = WakeEvent()
         self.private = False
@@ -91,6 +92,11 @@ class HomeNetworks:
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
                 self._follow(await asyncio.to_thread(self._read_networks))
                 self._read_at = now
+            if self._awaits_first and self._networks and local_node.announcement().single_node:
+                # It has started before its Wi-Fi. Without tasks and members, it is still a new node.
+                await self._remember(self._networks)
+                self._awaits_first = not self._homes
+                self._decide()
         return self.private
 
     @property
@@ -108,6 +114,7 @@ class HomeNetworks:
                 break
             await asyncio.sleep(MAX_AGE_MS / 1000)
         await self._remember(self._networks)
+        self._awaits_first = not self._networks
 
     async def set_home(self, is_home: bool) -> None:
         """Make the present networks home, or forget them. Raises `Conflict` if there are none, or if it makes no difference."""

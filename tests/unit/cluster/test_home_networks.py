@@ -11,10 +11,10 @@ import pytest
 from ariacluster.domain.errors import Conflict
 from ariacluster_node.cluster import home_networks
 from ariacluster_node.cluster.home_networks import HomeNetworks
-from ariacluster_node.state.commands import Register
+from ariacluster_node.state.commands import Register, Submit
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
 
 ADDRESSES = (ip_interface("127.0.0.1/8"),)
 """Loopback, so that the beacon stays on this machine."""
@@ -150,3 +150,15 @@ async def test_machine_is_on_a_network_only_if_the_route_to_it_starts_there() ->
     tunneled = describe((ip_interface("127.0.0.5/8"),), None)
     assert await asyncio.to_thread(network_of, "127.0.0.2", [tunneled, HOME]) == HOME
     assert await asyncio.to_thread(network_of, "127.0.0.1", [HOME]) is None, "this machine doesn't count"
+
+
+@pytest.mark.parametrize("has_task", [False, True])
+async def test_first_network_after_an_offline_start_is_home_only_for_a_new_node(has_task: bool) -> None:
+    node = SiteNode(FakeSite(), "a", membership=None)
+    node.home_networks._read_networks = chain([list[AttachedNetwork]()], repeat([CAFE])).__next__
+    await node.bootstrap.run()
+    await node.join_log()
+    if has_task:
+        await node.replica.change(Submit("a" * 16, SPEC))
+    node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
+    assert await node.home_networks.is_private() is has_task
