@@ -71,7 +71,8 @@ class HomeNetworks:
         self._homes: list[str] | None = None  # None until they are loaded or recorded
         self._home_for_now: set[str] = set()  # names that other networks may have, too
         self._members: set[str] = set()  # API addresses
-        self._awaits_first = False
+        self._is_new = False
+        self._forgotten: set[str] = set()  # so that another laptop doesn't make them home again
         self._lock = asyncio.Lock()
         self._wake = WakeEvent()
         self.private = False
@@ -92,10 +93,9 @@ class HomeNetworks:
             if self._read_at is None or not 0 <= now - self._read_at < MAX_AGE_MS:
                 self._follow(await asyncio.to_thread(self._read_networks))
                 self._read_at = now
-            if self._awaits_first and self._networks and local_node.announcement().single_node:
-                # It has started before its Wi-Fi. Without tasks and members, it is still a new node.
-                await self._remember(self._networks)
-                self._awaits_first = not self._homes
+            self._is_new = self._is_new and local_node.announcement().single_node
+            if self._is_new:  # it has started before its Wi-Fi, and still has neither tasks nor members
+                await self._remember_first()
                 self._decide()
         return self.private
 
@@ -113,8 +113,11 @@ class HomeNetworks:
             if all(network.is_distinct for network in self._networks):
                 break
             await asyncio.sleep(MAX_AGE_MS / 1000)
+        await self._remember_first()
+
+    async def _remember_first(self) -> None:
         await self._remember(self._networks)
-        self._awaits_first = not self._networks
+        self._is_new = not any(network.is_distinct and network.has_router for network in self._networks)
 
     async def set_home(self, is_home: bool) -> None:
         """Make the present networks home, or forget them. Raises `Conflict` if there are none, or if it makes no difference."""
@@ -124,6 +127,7 @@ class HomeNetworks:
         if not self._networks:
             raise Conflict("home.no_network")
         async with self._lock:
+            self._is_new, self._forgotten = False, set() if is_home else {one.name for one in self._networks}
             await self._remember(self._networks, is_home=is_home)
             self._decide()
 
@@ -205,7 +209,7 @@ class HomeNetworks:
             if self._networks != networks or not self.private:
                 return
             self._members = set(members)
-            await self._remember(homes)
+            await self._remember([home for home in homes if home.name not in self._forgotten])
             self._decide()
         await self._discovered.exchange_nodes(members)
 

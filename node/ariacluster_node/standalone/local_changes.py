@@ -5,6 +5,7 @@ version stays, and gets what the user and the download have changed here: a thre
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
 import msgspec
 from msgspec.structs import replace
@@ -39,11 +40,12 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     Withdraw,
 )
-from ariacluster_node.state.file_commands import files_hash
+from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
+from ariacluster_node.system.credential_detection import with_links
 
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 
@@ -55,6 +57,9 @@ _LOCAL = (
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
+
+_REQUEST = frozenset({"urls", "document", "headers", "options"})
+"""The fields of a spec that say what is sent where."""
 
 
 class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -107,7 +112,9 @@ class LocalTable:
         if (committed := state.recent_proposals.get(proposal.id)) is not None:  # just before the leader was lost
             return ApplyResult(committed)
         is_allowed = list(map(self._allows, proposal.commands))
-        commands = tuple(command for command, allowed in zip(proposal.commands, is_allowed, strict=True) if allowed)
+        commands = tuple(
+            self._adapted(command) for command, allowed in zip(proposal.commands, is_allowed, strict=True) if allowed
+        )
         history, state.history = state.history, History()
         applied = apply(state, replace(proposal, commands=commands))
         state.history = history
@@ -128,6 +135,13 @@ class LocalTable:
             return False  # this node has decided that while it was the leader
         task = self.state.tasks.get(command.task)
         return self.is_own(task) if task else command.task in self.state.removed_ids
+
+    def _adapted(self, command: Command) -> Command:
+        """Accept a link that only other nodes have or download: their files are out of reach now."""
+        if not (isinstance(command, Submit) and command.reject_duplicate):
+            return command
+        others = list(islice(self.state.duplicates_of(command.spec, newest_first=True), MAX_SOURCES))
+        return replace(command, reject_duplicate=False) if others and not any(map(self.is_own, others)) else command
 
     def _record(self, change: Change) -> None:
         before, after = change
@@ -205,12 +219,17 @@ def _with_progress(base: Task, own: Task, known: Task, me: str) -> Task:
 
 def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     """Yield the commands that give the cluster's task the fields that the user has changed here."""
-    fields = {name: getattr(own.spec, name) for name in own.spec.__struct_fields__ if name not in ("urls", "document")}
-    edited = replace(known.spec, **{name: new for name, new in fields.items() if new != getattr(base.spec, name)})
-    if edited != known.spec and spec_size(edited) <= MAX_SPEC_BYTES:
-        yield Edit(base.id, edited, spec_hash(known.spec))
-    if own.spec.urls not in (base.spec.urls, known.spec.urls):
-        yield Relink(base.id, own.spec.urls)
+    names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
+    if names & _REQUEST:
+        # A mix could send the secrets of one side to the server or proxy of the other. No command brings an upload back.
+        is_possible = own.spec.document in (None, known.spec.document)
+        names = names | _REQUEST if is_possible else names - _REQUEST
+    current, edited = known.spec, replace(known.spec, **{name: getattr(own.spec, name) for name in names})
+    if edited.urls != current.urls:
+        yield Relink(base.id, edited.urls, edited.headers)
+        current = replace(with_links(current, edited.urls), headers=edited.headers, document=None)
+    if edited != current and spec_size(edited) <= MAX_SPEC_BYTES:
+        yield Edit(base.id, edited, spec_hash(current))
     if own.queue_position != base.queue_position:
         yield SetQueuePosition(base.id, own.queue_position)
 

@@ -30,6 +30,7 @@ class AttachedNetwork(NamedTuple):
     name: str
     is_distinct: bool
     addresses: tuple[Address, ...]
+    has_router: bool
 
 
 def attached_networks() -> list[AttachedNetwork]:
@@ -55,7 +56,7 @@ def describe(addresses: tuple[Address, ...], router: str | None) -> AttachedNetw
     # Many providers change the IPv6 prefix every day.
     subnets = {str(address.network) for address in [one for one in assigned if one.version == 4] or assigned}
     name = " ".join([*sorted(subnets), *(() if router is None else ("via", router))])
-    return AttachedNetwork(name, bool(subnets) and router != "", addresses)
+    return AttachedNetwork(name, bool(subnets) and router != "", addresses, router is not None)
 
 
 def network_of(host: str, networks: Iterable[AttachedNetwork]) -> AttachedNetwork | None:

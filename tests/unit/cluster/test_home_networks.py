@@ -11,7 +11,7 @@ import pytest
 from ariacluster.domain.errors import Conflict
 from ariacluster_node.cluster import home_networks
 from ariacluster_node.cluster.home_networks import HomeNetworks
-from ariacluster_node.state.commands import Register, Submit
+from ariacluster_node.state.commands import Register, Remove, Submit
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
@@ -162,3 +162,6 @@ async def test_first_network_after_an_offline_start_is_home_only_for_a_new_node(
         await node.replica.change(Submit("a" * 16, SPEC))
     node.local_node.member = msgspec.structs.replace(node.me, machine="laptop")
     assert await node.home_networks.is_private() is has_task
+    if has_task:
+        await node.replica.change(Remove("a" * 16))
+        assert await node.home_networks.is_private()

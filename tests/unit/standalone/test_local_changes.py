@@ -73,6 +73,24 @@ def test_edits_of_both_sides_and_a_new_link_are_kept() -> None:
     assert (task.state, task.data_node) == (TaskState.PAUSED, "laptop")
 
 
+def test_secrets_stay_with_the_links_and_the_proxy_of_their_side() -> None:
+    token, proxy, mirror = ("Authorization: Bearer secret",), {"all-proxy": "http://proxy"}, ("http://mirror/file",)
+    task, _ = combined(here=[edit(options=proxy)], there=[edit(headers=token)])
+    assert task.spec == replace(SPEC, options=proxy)
+    task, _ = combined(here=[edit(headers=token)], there=[c.Relink(T, mirror)])
+    assert task.spec == replace(SPEC, headers=token)
+    task, _ = combined(here=[c.Relink(T, mirror, token)], there=[edit(out="renamed")])
+    assert task.spec == TaskSpec(urls=mirror, headers=token, out="renamed")
+
+
+def test_link_of_another_node_is_no_duplicate() -> None:
+    _, table = apart(*TAKEN_OVER)
+    first, second = (proposal(c.Submit(letter * 16, SPEC, reject_duplicate=True)) for letter in "bc")
+    assert table.apply(first, NEEDS_CLUSTER).outcomes == (None,)
+    [refusal] = table.apply(second, NEEDS_CLUSTER).outcomes
+    assert refusal is not None and refusal.code == "duplicate"
+
+
 def test_resume_ends_a_pause_of_the_cluster_but_progress_does_not() -> None:
     assert combined(here=[c.Pause(T), c.Resume(T)], there=[c.Pause(T)])[0].state is TaskState.PENDING
     assert combined(here=[c.Start(T, 1, 99)], there=[c.Pause(T)])[0].state is TaskState.PAUSED
