@@ -33,6 +33,7 @@ class DocumentFolder:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._key_lock = threading.Lock()
+        self._write_lock = threading.Lock()
 
     async def put(self, digest: str, data: bytes) -> None:
         """Store a document durably. `InvalidInput` if `digest` does not match."""
@@ -56,8 +57,9 @@ class DocumentFolder:
             raise InvalidInput("document.wrong_digest")
         try:
             self._folder.mkdir(mode=_PRIVATE_FOLDER, parents=True, exist_ok=True)
-            if not path.is_file():
-                write_durably(path, self._cipher().encrypt(data, None), mode=_PRIVATE_FILE)
+            with self._write_lock:  # a request and the background fetch may bring the same document
+                if not path.is_file():
+                    write_durably(path, self._cipher().encrypt(data, None), mode=_PRIVATE_FILE)
         except OSError as error:
             raise Unavailable("document.not_saved", folder=self._folder, error=error.strerror or error) from None
 
