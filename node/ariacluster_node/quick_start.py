@@ -112,13 +112,15 @@ async def _stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncItera
 
 
 async def wait_until_ready(node: RunningNode) -> None:
-    """Wait until the node takes downloads: it has a leader, or works on its own. Raise `Failed` after `READY_TIMEOUT_S`."""
+    """Wait until the node takes downloads: it is a member with a leader, or works on its own. Raise `Failed` after
+    `READY_TIMEOUT_S`."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url) as client:
             while True:
                 with contextlib.suppress(AriaClusterError):
-                    cluster = (await client.status()).cluster
-                    if cluster.leader or cluster.standalone:
+                    status = await client.status()
+                    is_member = any(member.id == status.node.id for member in await client.nodes())
+                    if is_member and (status.cluster.leader or status.cluster.standalone):
                         return
                 await asyncio.sleep(POLL_INTERVAL_S)
     raise Failed(
@@ -129,7 +131,7 @@ async def wait_until_ready(node: RunningNode) -> None:
 
 def _add(node: RunningNode, for_add: Sequence[str]) -> list[str]:
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
-    return _command("--url", node.url, "add", "--watch", "--node", node.name, "--deliver-to", "here", *for_add)
+    return _command("--url", node.url, "add", "--watch", "--node", node.name, "--deliver-to", node.name, *for_add)
 
 
 def _command(*arguments: str) -> list[str]:
