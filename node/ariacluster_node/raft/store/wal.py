@@ -300,7 +300,9 @@ class Wal:
 
     def _remove_obsolete_segment(self) -> None:
         """Remove one obsolete segment. This can take milliseconds. It is harmless if a power cut undoes it."""
-        if len(self._numbers) > 1 and self._records > 1:
+        # A cut lowers `_lows` at once, but the segments are needed until it is on disk.
+        has_pending_cut = any(isinstance(change, int) for change in self._pending)
+        if len(self._numbers) > 1 and self._records > 1 and not has_pending_cut:
             first = self._entries[0][1] if self._entries else self.synced + 1
             if bisect_right(self._lows, first) > 1:
                 del self._lows[0]

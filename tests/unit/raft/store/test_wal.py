@@ -989,6 +989,16 @@ def test_killed_at_every_operation(segment: int, power: bool, monkeypatch: pytes
     )  # killed on either side of a rename
 
 
+def test_segments_stay_until_the_reset_that_makes_them_obsolete_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wal_module, "SEGMENT_BYTES", 1)
+    life = Life(PowerDisk(random.Random(0)))
+    life.open()
+    for what in ("add", "sync", "add", "sync", "add", "begin", "run", "reset", "land"):
+        life.step(what, 1)
+    life.disk.restart()
+    life.open()
+
+
 STEPS = st.lists(
     st.tuples(
         st.sampled_from(
