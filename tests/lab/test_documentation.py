@@ -54,8 +54,9 @@ REFUSED = {
     r"cluster merge": "No such cluster",
     r"cluster join 10": "reach",
     r"cluster recover": "nothing to recover",
+    r"cluster home": "Only a laptop",
 }
-"""Commands that a healthy cluster refuses, and the reason. `test_merge.py` uses them where they apply."""
+"""Commands that a healthy cluster refuses, and the reason. `test_merge.py` and `test_away.py` use them where they apply."""
 
 NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster"
 """Commands that `integration/system/test_service.py` runs."""
@@ -187,6 +188,7 @@ async def test_readme_works_on_three_machines_with_busy_ports_on_one(home: Home)
         await asyncio.gather(home.start_node(home.nas), home.start_node(home.workstation))
         for command in commands:
             await run_example(terminal, command)
+        await run_example(terminal, next(command for command in commands if "task ls" in command))
         assert "LICENSE-2.0.txt" in terminal.output and "film.mp4" in terminal.output
         assert "Aria Cluster" in await terminal.run("curl -fsSL -H 'Accept: text/html' http://nas:8000/")
         assert len(await home.nas.get("/nodes")) == 3
@@ -216,6 +218,9 @@ async def test_examples_of_the_reference(home: Home) -> None:
         await shell.run("source .venv/bin/activate")
     node.enter("ariacluster up --tag desk=yes")
     await node.shows("is ready")
+    witness = await home.terminal(home.nas)  # of two nodes, only one has a vote and can lead
+    witness.enter(".venv/bin/ariacluster up --witness --name witness --data witness --port 9000 --no-ui")
+    await witness.shows("is ready")
     await terminal.run("mkdir -p Videos .config/fish/completions")
     await terminal.run("echo https://example.org/a.iso > list.txt; echo https://example.org/b.iso > links.txt")
     await terminal.run("echo --compat-options no-certifi > yt-dlp.conf")  # trust SSL_CERT_FILE
