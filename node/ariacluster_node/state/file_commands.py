@@ -139,15 +139,23 @@ def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
     return None
 
 
-def with_spec(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Task:
-    """Return a task that has its files with other `deliver_to` or `copies`."""
+def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Outcome:
+    """Give a downloaded task other `deliver_to` or `copies`."""
+    if not spec.deliver_to and _has_lost_files(state, task):
+        return _OUTDATED  # it would be completed without files, although the leader is about to download them again
     before, task = task.spec, replace(task, spec=spec, updated_at=at)
-    if spec.deliver_to == before.deliver_to:
-        return task
-    # The files stay with their downloader until they have reached the new target.
-    copies = (replace(copy, delivered=False, surplus=copy.surplus and not copy.original) for copy in task.copies)
-    task = _with_all(replace(task, delivery_due=True), copies, at)
-    return task if spec.deliver_to else replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
+    if spec.deliver_to != before.deliver_to:
+        # The files stay with their downloader until they have reached the new target.
+        copies = (replace(one, delivered=False, surplus=one.surplus and not one.original) for one in task.copies)
+        task = _with_all(replace(task, delivery_due=True), copies, at)
+        if not spec.deliver_to:
+            task = replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
+    state.put(task)
+    return None
+
+
+def _has_lost_files(state: ClusterState, task: Task) -> bool:
+    return task.state is TaskState.DELIVERING and not copies_with_files(task, folders_of(state.members))
 
 
 def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
@@ -251,7 +259,7 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
 
 
 def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
-    if task.state is not TaskState.DELIVERING or copies_with_files(task, folders_of(state.members)):
+    if not _has_lost_files(state, task):
         return _OUTDATED
     running = replace(without_files(state, task), state=TaskState.DOWNLOADING)
     # A target that has had the files once must not get them again.

@@ -270,8 +270,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
     if task.state in DOWNLOADED:
-        state.put(file_commands.with_spec(state, task, new, at))
-        return None
+        return file_commands.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
         "spec": new,
         "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),

@@ -91,7 +91,8 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
         case Edit(_, spec):
             if task.state in STOPPED or replace(task.spec, deliver_to=spec.deliver_to, copies=spec.copies) != spec:
                 return "invalid_transition"
-            allowed = spec == task.spec or command.expected_hash == spec_hash(task.spec)
+            ends_empty = task.state is TaskState.DELIVERING and not (spec.deliver_to or holders(task, members))
+            allowed = spec == task.spec or (command.expected_hash == spec_hash(task.spec) and not ends_empty)
     return None if allowed else code
 
 
@@ -139,6 +140,7 @@ def judge(command: Command, before: Task, after: Task, members: Members) -> list
         assert any(copy.state is CopyState.STORED for copy in after.copies), "the last copy is dropped"
     if before.state is not TaskState.COMPLETED is after.state:
         assert not spec.deliver_to or _has_arrived(after, members), "completed before its files have arrived"
+        assert spec.deliver_to or holders(after, members), "completed without files"
         folder = folders_of(members).get(after.copies[0].folder)
         node = after.node if after.copies[0].original else folder.keeper(after).id if folder else ""
         events = [("task_completed", node or "")]

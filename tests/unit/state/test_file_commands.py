@@ -116,6 +116,16 @@ def test_completion_is_recorded_once_at_the_arrival() -> None:
     assert [entry.kind for entry in cluster.state.history.entries].count(Kind.TASK_COMPLETED) == 1
 
 
+@pytest.mark.parametrize("left", [CopyState.WANTED, CopyState.DAMAGED])
+def test_removing_the_target_does_not_complete_a_task_without_files(left: CopyState) -> None:
+    cluster = downloaded(deliver_to="b")
+    cluster.report("a", left)
+    spec = cluster.task.spec
+    without_target = Edit("t", replace(spec, deliver_to=None), spec_hash(spec))
+    assert cluster.apply(without_target, LoseFiles("t"), without_target) == ["conflict", None, None]
+    assert cluster.task.state is TaskState.PENDING
+
+
 @pytest.mark.parametrize(("target", "expected"), [(None, "a"), ("a", "a"), ("c", "c")])
 def test_delivery_follows_a_new_target(target: str | None, expected: str) -> None:
     cluster = downloaded(deliver_to="b")
