@@ -261,7 +261,9 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
 def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
     if not _has_lost_files(state, task):
         return _OUTDATED
-    running = replace(without_files(state, task), state=TaskState.DOWNLOADING)
+    # An attempt that had already failed when it reported its files must not count twice.
+    earlier_failures = min(task.failed_attempts, task.attempt - 1)
+    running = replace(without_files(state, task), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
     # A target that has had the files once must not get them again.
     is_final = any(copy.delivered for copy in task.copies)
     failure = Fail(task.id, task.attempt, FailureKind.NODE, 0, "failure.undelivered", 0, permanent=is_final)

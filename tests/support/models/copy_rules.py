@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import DOWNLOADED, CopyJob, CopyState, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import DOWNLOADED, Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, spec_hash
 from ariacluster_node.state.commands import (
     Cancel,
     CancelCopy,
@@ -34,6 +34,12 @@ def named(spec: TaskSpec, members: Iterable[Member]) -> list[Member]:
 def holders(task: Task, members: Members) -> list[Member]:
     folders = {copy.folder for copy in task.copies if copy.state not in (CopyState.WANTED, CopyState.DAMAGED)}
     return [member for member in members.values() if member.folder in folders]
+
+
+def user_jobs(task: Task) -> tuple[Copy, ...]:
+    """Return the copies that stay when a task is downloaded again: those that a user has asked for, without files."""
+    asked = [copy for copy in task.copies if copy.job is CopyJob.USER]
+    return tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
 
 
 def _targets(task: Task, members: Members) -> set[str]:
@@ -67,7 +73,9 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
     match command:
         case WantCopy(_, folder, job, replaces):
             is_named = job is not CopyJob.DELIVERY or folder in _targets(task, members)
+            moves_other = any(one.folder == folder and one.replaces not in ("", replaces) for one in task.copies)
             allowed = bool(job) and is_named and folder != replaces and task.state not in STOPPED
+            allowed &= not (replaces and moves_other)
         case ReportCopy():
             is_current = command.expected == copy_hash(task.copy_in(command.folder))
             is_known = command.manifest == (task.result.manifest if task.result else "")
@@ -121,7 +129,8 @@ def judge_download(before: Task, after: Task, members: Members) -> dict[str, Any
 def judge(command: Command, before: Task, after: Task, members: Members) -> list[tuple[str, str]]:
     """Check a change, and return the kind and node of each history entry that it must cause."""
     if isinstance(command, LoseFiles):
-        assert (after.result, after.copies, after.failed_attempts) == (None, (), before.failed_attempts + 1)
+        assert (after.result, after.copies) == (None, user_jobs(before))
+        assert after.failed_attempts == min(before.failed_attempts + 1, before.attempt)
         return [("task_failed" if after.state is TaskState.FAILED else "task_attempt_failed", before.node or "")]
     spec = command.spec if isinstance(command, Edit) else before.spec
     free = {name: getattr(after, name) for name in ("copies", "state", "delivery_due", "updated_at")}

@@ -473,7 +473,7 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
         case Resume():
             return {"state": P, "not_before": due, "updated_at": at}
         case Retry() if row.state in DOWNLOADED:
-            files = {"result": None, "copies": (), "delivery_due": False}
+            files = {"result": None, "copies": copy_rules.user_jobs(row), "delivery_due": False}
             return {"state": P, "source": "", "validator": "", **files, **restarts}
         case Retry():
             return {"state": P, **restarts}

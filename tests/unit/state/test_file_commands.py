@@ -116,6 +116,15 @@ def test_completion_is_recorded_once_at_the_arrival() -> None:
     assert [entry.kind for entry in cluster.state.history.entries].count(Kind.TASK_COMPLETED) == 1
 
 
+def test_attempt_that_loses_its_files_twice_fails_once() -> None:
+    cluster = downloaded(deliver_to="b")
+    cluster.report("a", CopyState.DAMAGED)
+    assert cluster.apply(LoseFiles("t"), Complete("t", 1, RESULT)) == [None, None]
+    cluster.report("a", CopyState.DAMAGED)
+    assert cluster.apply(LoseFiles("t")) == [None]
+    assert (cluster.task.attempt, cluster.task.failed_attempts) == (1, 1)
+
+
 @pytest.mark.parametrize("left", [CopyState.WANTED, CopyState.DAMAGED])
 def test_removing_the_target_does_not_complete_a_task_without_files(left: CopyState) -> None:
     cluster = downloaded(deliver_to="b")
