@@ -1,12 +1,14 @@
 """A delivery is a part of its task: `completed` means that the files have arrived."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
+import pytest
 from aiohttp import test_utils
 from aiohttp import web as aiohttp_web
 
@@ -36,6 +38,14 @@ from tests.support.servers.origin import Origin
 pytestmark = SHARED_NODES
 
 MB = 1_000_000
+
+NEVER_STANDALONE = """
+from ariacluster_node import main
+from ariacluster_node.standalone import service
+
+service.STANDALONE_AFTER_S = 3600
+main.main()
+"""
 
 
 @asynccontextmanager
@@ -303,9 +313,15 @@ async def test_file_keeps_its_time_if_publishing_it_fails_at_first(cluster: Clus
     assert (b.downloads / "blocked/old").stat().st_mtime == 1_600_000_000
 
 
-async def test_files_published_before_an_edit_do_not_complete_the_task(cluster: Cluster, web: Origin) -> None:
+async def test_files_published_before_an_edit_do_not_complete_the_task(
+    cluster: Cluster, web: Origin, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Their node has no majority when it publishes them, and is killed before it can report them."""
     a, b, c = cluster.nodes
+    await c.stop()
+    with monkeypatch.context() as patch:
+        patch.setattr(c, "program", (sys.executable, "-c", NEVER_STANDALONE))
+        await restart(cluster, c)
     urls = [web.url(f"/bytes/100000/late{number}") for number in range(2)]
     for url in urls:
         web.throttle(url, 1000)
@@ -319,8 +335,6 @@ async def test_files_published_before_an_edit_do_not_complete_the_task(cluster: 
         web.throttle(url, None)
     await until(lambda: len(user_files(c.downloads / "unsorted")) == 2, "both are published", timeout=PATIENCE_S)
     await c.kill()
-    for journal in c.data.glob("local-changes-*"):  # on a slow machine, it has become standalone and reported them
-        journal.unlink()
     for node in (a, b):
         await node.start("--no-mdns")
     await asyncio.gather(a.ready(), b.ready())
