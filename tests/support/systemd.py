@@ -17,8 +17,9 @@ from tests.support import cgroups, processes
 from tests.support.commands import ROOT, Failed, output_of
 
 SYSTEMD = Path("/lib/systemd/systemd")
-BROUGHT = tuple(dict.fromkeys((str(ROOT), sys.prefix, sys.base_prefix)))
-"""This checkout, and its Python."""
+BROUGHT = sorted({str(ROOT), sys.prefix, sys.base_prefix} - {"/usr", "/usr/local"})
+"""This checkout, and its Python. The overlay already shows the system's Python, and a bind mount of its prefix would let
+a test write to the machine's own `/usr`."""
 
 # $1: an empty folder, $2: systemd, then the folders to make visible. `container` keeps units from changing the host.
 _BOOT = """
