@@ -72,12 +72,13 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
 
 
 class Move(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A rename that publishes one file, or a folder that is put together in `tree`. `staged`: its files by number. All paths
-    are below the download folder."""
+    """A rename that publishes one file, or a folder that is put together in `tree`. `staged`: its files by number. `wanted`:
+    the target before it got a number. All paths are below the download folder."""
 
     target: str
     staged: dict[int, str]
     tree: str = ""
+    wanted: str = ""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

@@ -102,6 +102,14 @@ async def test_name_taken_just_before_the_move_is_not_overwritten(
     assert (await nodes.start(root).list_staging())[A].receipt == receipt
 
 
+async def test_numbered_name_taken_after_the_plan_gives_way_to_the_next_number(nodes: Nodes, root: Path) -> None:
+    write(root, {"film.mkv": b"first"})
+    await crash_before_the_renames(nodes.start(root), FILES)
+    write(root, {"film.1.mkv": b"second"})
+    receipt = (await nodes.start(root).list_staging())[A].receipt
+    assert receipt and receipt.paths == ("album/1", "album/2", "film.2.mkv")
+
+
 async def test_name_taken_during_a_power_cut_is_not_overwritten(nodes: Nodes, root: Path) -> None:
     await crash_before_the_renames(nodes.start(root), FILES)
     write(root, THEIRS)
