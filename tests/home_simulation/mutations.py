@@ -57,7 +57,7 @@ MUTATIONS = {
     ),
     "repeated-pause": Mutation(
         hand_over_commands,
-        "change.is_decided and own.state in",
+        "change.has_run_control and own.state in",
         "False and own.state in",
         "a pause is lost",
         "ss add add add add cut:b wait pause:b pause:b pause:b pause:b wait wait",

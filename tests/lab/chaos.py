@@ -1,7 +1,8 @@
 """Random faults during downloads of mixed sizes: `python -m tests.lab.chaos --rounds 300`.
 
 Each round injects one fault (kill, partition, pause, drain …) into a LAN of five for up to three seconds. At the end,
-every file must be intact on exactly one host, with no leftovers.
+every file must be intact on exactly the hosts that its task lists, with no leftovers. That is one host, unless another has
+completed the download, too, while it had no leader.
 """
 
 import argparse
@@ -21,7 +22,7 @@ import aiohttp
 import msgspec
 import psutil
 
-from .downloads import FINAL, STAGING, staging_leftovers
+from .downloads import FINAL, STAGING, found, staging_leftovers
 from .host import Host, LanOrigin, Refused
 from .lab import Lab
 
@@ -54,7 +55,8 @@ class Chaos:
     def __init__(self, lab: Lab, origin: LanOrigin, seed: int, report: Callable[[str], None]) -> None:
         self._lab = lab
         self._origin = origin
-        self._jitter = random.Random(seed)
+        # Faults and submits run side by side, so with one generator a seed would not repeat them.
+        self._jitter, self._size_choice = random.Random(seed), random.Random(f"sizes {seed}")
         self._print = report
         self._sizes: dict[str, int] = {}
         self._ids: dict[str, str] = {}
@@ -160,9 +162,9 @@ class Chaos:
 
     async def _submit_one(self) -> None:
         """Submit a task, retrying with the same idempotency key until it is confirmed."""
-        [(_, least, most)] = self._jitter.choices(SIZES, [share for share, *_ in SIZES])
+        [(_, least, most)] = self._size_choice.choices(SIZES, [share for share, *_ in SIZES])
         name = f"file{len(self._sizes)}"
-        size = self._sizes[name] = int(self._jitter.uniform(least, most))
+        size = self._sizes[name] = int(self._size_choice.uniform(least, most))
         options: dict[str, int] = {"rate": RATE} if size > 1_000_000 else {}
         body = {"url": self._origin.url(f"/bytes/{size}/{name}", **options), "out": name, "max_attempts": 100}
         task = await self._ask("POST", "/tasks", body, key=name, retry=True)
@@ -173,7 +175,7 @@ class Chaos:
         """Send a request to a running node. Return None if it is refused, or with `retry` retry until it succeeds."""
         deadline = time.monotonic() + 60
         while True:
-            for host in self._jitter.sample(self._lab.hosts, len(self._lab.hosts)):
+            for host in random.sample(self._lab.hosts, len(self._lab.hosts)):
                 try:
                     async with (
                         host.session() as session,
@@ -211,7 +213,9 @@ class Chaos:
             for task in open_ones:
                 if task["status"] == "paused":
                     await self._ask("POST", f"/tasks/{task['id']}/resume", retry=True)
-            if not open_ones and len(listed) == len(self._ids) and not staging_leftovers(self._lab.hosts):
+            has_finished = not open_ones and len(listed) == len(self._ids) and not staging_leftovers(self._lab.hosts)
+            # The files of an attempt that has lost are compared with those of the winner first.
+            if has_finished and all(self._holders(task["name"]) <= _locations(task) for task in listed):
                 return listed
             if time.monotonic() > deadline:
                 return listed
@@ -226,8 +230,11 @@ class Chaos:
             listed += await self._ask("GET", f"/tasks?limit=1000&fresh=true&ids={wanted}", retry=True)
         return listed
 
-    def judge(self, listed: list[dict[str, Any]]) -> list[str]:
-        """Return a message for each problem."""
+    def _holders(self, name: str) -> set[str]:
+        return {host.name for host in found(self._lab.hosts, name)}
+
+    def judge(self, listed: list[dict[str, Any]], were_alone: set[str]) -> list[str]:
+        """Return a message for each problem. `were_alone`: the hosts that have worked without a leader."""
         wrong = []
         by_id = {task["id"]: task for task in listed}
         for name, task_id in self._ids.items():
@@ -238,13 +245,14 @@ class Chaos:
             if task["status"] != "completed":
                 wrong.append(f"{name} ({task_id}) is {task['status']} on {task['worker_name']}: {task['reason']}")
                 continue
-            holders = [host for host in self._lab.hosts if (host.downloads / name).exists()]
-            if [host.name for host in holders] != [task["worker_name"]]:
-                wrong.append(f"{name} is on {[h.name for h in holders]}, and should be on {task['worker_name']}")
+            holders, locations = self._holders(name), _locations(task)
+            expected = {task["worker_name"]} | (locations & were_alone)
+            if not holders == locations == expected:
+                wrong.append(f"{name} is on {holders} and listed on {locations}, but should be on {expected}")
                 continue
-            path = f"/bytes/{self._sizes[name]}/{name}"
-            if _sha256(holders[0].downloads / name) != self._origin.sha256(path):
-                wrong.append(f"{name} on {holders[0].name} differs from the origin's file")
+            digest = self._origin.sha256(f"/bytes/{self._sizes[name]}/{name}")
+            damaged = (host for host in holders if _sha256(self._lab.host(host).downloads / name) != digest)
+            wrong += [f"{name} on {host} differs from the origin's file" for host in damaged]
         for host in self._lab.hosts:
             extra = {p.name for p in host.downloads.iterdir()} - self._ids.keys() - {STAGING}
             wrong += [f"{host.name} has the unexpected file {name}" for name in sorted(extra)]
@@ -271,7 +279,8 @@ async def run(
         chaos = Chaos(lab, origin, seed, report)
         await chaos.run(rounds, downloads)
         listed = await chaos.settle(within)
-        summary.wrong = await asyncio.to_thread(chaos.judge, listed)
+        were_alone = {host.name for host in lab.hosts if "working without a leader" in await host.log_text()}
+        summary.wrong = await asyncio.to_thread(chaos.judge, listed, were_alone)
         summary.faults = dict(chaos.faults)
         summary.attempts = sum(task["attempt"] for task in listed)
         summary.fetched, summary.wanted = sum(origin.served.values()), chaos.wanted
@@ -280,6 +289,10 @@ async def run(
                 Path(f"/tmp/chaos-{seed}-{host.name}.log").write_text(await host.log_text())
     summary.seconds = time.monotonic() - begun
     return summary
+
+
+def _locations(task: dict[str, Any]) -> set[str]:
+    return {location["node"]["name"] for location in task["locations"]}
 
 
 def _sha256(path: Path) -> str:

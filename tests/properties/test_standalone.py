@@ -73,7 +73,7 @@ def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
             assert task_hash(row) == task_hash(change.task if change else known)
             continue
         assert row.attempt >= known.attempt
-        if known.result is not None and known.result != change.base.result and not change.is_decided:
+        if known.result is not None and known.result != change.base.result and not change.has_run_control:
             assert row.result == known.result
-        if change.is_decided and change.task.state is TaskState.PAUSED:
+        if change.has_run_control and change.task.state is TaskState.PAUSED:
             assert row.state not in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)

@@ -10,6 +10,7 @@ from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     Folders,
     copies_with_files,
+    has_nothing_to_deliver,
     is_delivered,
     readers_of,
     size_of,
@@ -28,7 +29,7 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
 
     A lost folder does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
     """
-    if task.state is TaskState.DELIVERING and not copies_with_files(task, folders):
+    if has_nothing_to_deliver(task, folders):
         return [LoseFiles(task.id)]
     is_delivering = task.delivery_due or task.result is None
     named = target_folders(task, folders) if is_delivering else []

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,7 +20,7 @@ from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
 from ariacluster_node.files.peer_transfers import Bandwidth, PeerSource
 from ariacluster_node.state.commands import DropCopy, RecordIncident, ReportCopy
-from ariacluster_node.state.file_commands import MAX_LOST_FILES
+from ariacluster_node.state.file_commands import MAX_LOST_FILES, files_hash
 from ariacluster_node.state.file_locations import (
     Folders,
     copy_hash,
@@ -32,7 +33,7 @@ from ariacluster_node.state.file_locations import (
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
 from ariacluster_node.storage.interface import Listing
-from ariacluster_node.storage.manifests import Manifest
+from ariacluster_node.storage.manifests import Manifest, Manifests
 from ariacluster_node.storage.stored_files import Depth, Findings, Proof, StoredFiles
 from ariacluster_node.storage.transfer import IncomingFiles, Transfer
 from ariacluster_node.system.status_report import Progress
@@ -69,7 +70,7 @@ class CopyWork:
         self._unpublished: dict[str, _Fetched] = {}
         """Kept for the next try, which would otherwise read all bytes again."""
         self._differing: set[tuple[str, str]] = set()
-        """The manifests of an attempt that has lost and of the winner, if another proof would not delete more files."""
+        """The manifests of an attempt that has lost and of the winner, if another comparison would change nothing."""
 
     def progress(self) -> dict[str, Progress]:
         """Return the progress of the transfers and verifications by task id."""
@@ -188,6 +189,25 @@ class CopyWork:
             await self.check(self._current(task.id), depth, arrived=True)
             return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
+
+    async def adopt(self, task: Task) -> None:
+        """Make the protected files of an attempt that has lost this folder's copy, if they have the winner's bytes."""
+        if (result := task.result) is None or not (stored := self._stored(task)):
+            return
+        heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))
+        for head in () if any(head.id == result.manifest for head in heads) else heads:
+            pair = head.id, result.manifest
+            if not head.is_protected or head.files_hash != files_hash(task.spec) or pair in self._differing:
+                continue
+            if await self._files.is_staged(task.id):
+                raise NotReady("file_error.outdated")  # the worker still uses the manifest
+            await self._files.hash(head.id)
+            listing = await self._proven_listing(task, stored[0])
+            files, faults, _ = await self._files.check(head.id, Depth.SURE)
+            if not faults and [file.digests for file in files.values()] == [file.digests for file in listing.files]:
+                await self._files.from_manifests(partial(Manifests.adopt, manifest_id=head.id, winner=result))
+                return
+            self._differing.add(pair)
 
     async def _fetch(self, task_id: str, incoming: Path, numbers: set[int] | None) -> _Fetched:
         into = IncomingFiles(incoming, self._replica.state.settings.min_free)
@@ -324,16 +344,14 @@ class CopyWork:
     ) -> tuple[tuple[str, ...], Proof]:
         """Return enough folders whose copies are intact, and the files of `own` that all of them have. `arrivals`: when the
         files have just arrived in folders, which is as good as a check. A user may take them away from there at once."""
-        assert task.result is not None
         needed = needed or (task.spec.copies if isinstance(task.spec.copies, int) else 1)
         proven = {folder: at for folder, at in arrivals.items() if folder in folders}
         error: AriaClusterError = NotReady("file_error.outdated")
         fingerprints: set[str] = set()
         for folder in folders:
-            if len(proven) < needed and folder not in proven and (nodes := self._folders().get(folder)):
-                ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
+            if len(proven) < needed and folder not in proven:
                 try:
-                    listing = await self._peers.fetch_listing(nodes.keeper(task).api_address, ref)
+                    listing = await self._proven_listing(task, folder)
                 except AriaClusterError as refusal:
                     error = refusal
                     continue
@@ -342,6 +360,14 @@ class CopyWork:
         if len(proven) < max(1, needed):
             raise Unavailable("copy.unproven", error=error.message)
         return tuple(proven), Proof(own, min(proven.values()) + PROOF_S, fingerprints)
+
+    async def _proven_listing(self, task: Task, folder: str) -> Listing:
+        """Return the files of the copy in `folder` with all their digests, once its keeper has found them intact."""
+        assert task.result is not None
+        if (nodes := self._folders().get(folder)) is None:
+            raise NotReady("file_error.outdated")
+        ref = FilesRef(task.id, FilesKind.PROVEN, task.result.manifest, folder)
+        return await self._peers.fetch_listing(nodes.keeper(task).api_address, ref)
 
     async def _contents(self, manifest_id: str) -> set[bytes]:
         """Check and hash the files, and return the digests of those that are intact."""

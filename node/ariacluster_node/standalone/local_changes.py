@@ -49,11 +49,11 @@ from ariacluster_node.system.credential_detection import with_links
 
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 
-Decision = Pause | Resume | Cancel | Retry | Relink
+RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
-    Decision | Edit | SetQueuePosition | Remove
+    RunControl | Edit | SetQueuePosition | Remove
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
@@ -65,13 +65,13 @@ _REQUEST = frozenset({"urls", "document", "headers", "options"})
 class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A task as this node has left it; None if it was removed, and then `with_data` says whether its files are deleted.
 
-    `base`: the task before the first change, or as it was submitted. `is_decided`: there was a `Decision` since.
+    `base`: the task before the first change, or as it was submitted. `has_run_control`: there was a `RunControl` since.
     """
 
     task: Task | None
     base: Task
     with_data: bool = False
-    is_decided: bool = False
+    has_run_control: bool = False
 
 
 class LocalTable:
@@ -121,8 +121,8 @@ class LocalTable:
         for change in applied.changes:
             self._record(change)
         for command, outcome in zip(commands, applied.outcomes, strict=True):
-            if outcome is None and isinstance(command, Decision) and command.task in self.changes:
-                self.changes[command.task] = replace(self.changes[command.task], is_decided=True)
+            if outcome is None and isinstance(command, RunControl) and command.task in self.changes:
+                self.changes[command.task] = replace(self.changes[command.task], has_run_control=True)
         outcomes = iter(applied.outcomes)
         return applied._replace(outcomes=tuple(next(outcomes) if one else refusal for one in is_allowed), events=())
 
@@ -184,13 +184,13 @@ def hand_over_commands(change: LocalChange, cluster: ClusterState, me: str) -> I
         if (combined := _with_progress(base, own, known, me)) != known:
             yield ImportTask(combined, replaces=task_hash(known))
         should_run = own.state not in (PAUSED, FAILED, CANCELED) or _new_result(change)
-        if change.is_decided and should_run and combined.state in (PAUSED, FAILED, CANCELED):
+        if change.has_run_control and should_run and combined.state in (PAUSED, FAILED, CANCELED):
             yield Resume(base.id) if combined.state is PAUSED else Retry(base.id)
         yield from _edits(base, own, known)
         if result := _new_result(change):
             copy = next((copy for copy in own.copies if copy.original), None)
             yield CompleteEarlier(base.id, own.attempt, me, result, copy, files_hash(own.spec))
-        if change.is_decided and own.state in (PAUSED, CANCELED):
+        if change.has_run_control and own.state in (PAUSED, CANCELED):
             yield Pause(base.id) if own.state is PAUSED else Cancel(base.id)
 
 
@@ -234,11 +234,12 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
         yield SetQueuePosition(base.id, own.queue_position)
 
 
-def unlisted_manifests(changes: Iterable[LocalChange], cluster: ClusterState) -> list[str]:
+def rejected_manifests(changes: Iterable[LocalChange], cluster: ClusterState) -> list[str]:
     """Return the manifests of the downloads that this node has completed alone, and that the cluster has not accepted."""
     return [
         result.manifest
         for change in changes
+        if change.task and change.task.state is TaskState.COMPLETED
         if (result := _new_result(change)) and (known := cluster.tasks.get(change.base.id))
         if known.result is None or known.result.manifest != result.manifest
     ]

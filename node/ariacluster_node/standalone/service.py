@@ -13,7 +13,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.journal import Journal
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, unlisted_manifests
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, rejected_manifests
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
@@ -210,10 +210,10 @@ class Standalone:
                 raise Unavailable(outcome.detail)  # the merge takes the changes along
             if outcome is not None and outcome.code == "conflict" and isinstance(command, ImportTask):
                 del batch[command.imported.id]
-        if unlisted := unlisted_manifests(batch.values(), replica.committed):
+        if rejected := rejected_manifests(batch.values(), replica.committed):
             # The user was told where these files are, so they must not be deleted as duplicates.
             with suppress(AriaClusterError):
-                await self._files.from_manifests(lambda manifests: manifests.forget(unlisted))
+                await self._files.from_manifests(lambda manifests: manifests.protect(rejected))
         for task_id in batch:
             del self.changes[task_id]
         self._unsaved |= dict.fromkeys(batch)

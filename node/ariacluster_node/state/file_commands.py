@@ -44,6 +44,7 @@ from ariacluster_node.state.file_locations import (
     copies_with_files,
     copy_hash,
     folders_of,
+    has_nothing_to_deliver,
     is_delivered,
     may_drop,
     short_hash,
@@ -141,7 +142,7 @@ def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
 
 def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Outcome:
     """Give a downloaded task other `deliver_to` or `copies`."""
-    if not spec.deliver_to and _has_lost_files(state, task):
+    if not spec.deliver_to and has_nothing_to_deliver(task, folders_of(state.members)):
         return _OUTDATED  # it would be completed without files, although the leader is about to download them again
     before, task = task.spec, replace(task, spec=spec, updated_at=at)
     if spec.deliver_to != before.deliver_to:
@@ -152,10 +153,6 @@ def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> O
             task = replace(without_jobs(task, at, CopyJob.DELIVERY), state=TaskState.COMPLETED)
     state.put(task)
     return None
-
-
-def _has_lost_files(state: ClusterState, task: Task) -> bool:
-    return task.state is TaskState.DELIVERING and not copies_with_files(task, folders_of(state.members))
 
 
 def without_jobs(task: Task, at: int, at_least: CopyJob = CopyJob.USER) -> Task:
@@ -259,7 +256,7 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
 
 
 def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
-    if not _has_lost_files(state, task):
+    if not has_nothing_to_deliver(task, folders_of(state.members)):
         return _OUTDATED
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)

@@ -58,6 +58,11 @@ def copies_with_files(task: Task, folders: Folders) -> list[Copy]:
     return [copy for copy in task.copies if copy.state in HAS_FILES and copy.folder in folders]
 
 
+def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
+    """Return whether the task waits for its delivery, but has lost its files."""
+    return task.state is TaskState.DELIVERING and not copies_with_files(task, folders)
+
+
 def readers_of(task: Task, folders: Folders) -> list[Member]:
     """Return the nodes that may have files of the task, those with the best copies first, or the one that downloads them."""
     if task.state is TaskState.DOWNLOADING:

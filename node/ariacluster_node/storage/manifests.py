@@ -19,6 +19,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.task import Result
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
 from ariacluster_node.storage.safe_paths import sync_path
@@ -77,8 +78,8 @@ class Move(msgspec.Struct, frozen=True, omit_defaults=True):
 
     target: str
     staged: dict[int, str]
+    wanted: str
     tree: str = ""
-    wanted: str = ""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -86,7 +87,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
     receipt. `content` and `files_hash`: see `PublishRequest`. `stamp` orders its versions. One without files is forgotten.
-    `ignores_case`: its disk is case-insensitive.
+    `ignores_case`: its disk is case-insensitive. `is_protected`: a standalone node has shown these files as completed, so
+    they stay even though the attempt has lost. `former_id`: of the attempt that has downloaded them, if they were adopted.
     """
 
     id: str
@@ -100,6 +102,8 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     files_hash: int = 0
     stamp: int = 0
     ignores_case: bool = False
+    is_protected: bool = False
+    former_id: str = ""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -217,6 +221,21 @@ class Manifests:
             if size > self._max_bytes:
                 with suppress(OSError), self.current():  # the disk may be full, and the old journal is as good
                     self._compact(size)
+
+    def protect(self, manifest_ids: Iterable[str]) -> None:
+        """Set `is_protected`."""
+        with self.current():
+            self.save([replace(one, is_protected=True) for one in filter(None, map(self.get, manifest_ids))])
+
+    def adopt(self, manifest_id: str, winner: Result) -> None:
+        """Give the files of a manifest to the attempt that has won with the same bytes."""
+        with self.current():
+            if old := self.get(manifest_id):
+                claim = self.next_stamp()
+                files = tuple(replace(file, claim=file.claim and claim) for file in self.files_of(old.id).values())
+                new = replace(old, id=winner.manifest, attempt=winner.attempt, files=files, former_id=old.id)
+                self.save([replace(new, downloader="", is_protected=False)])
+                self.forget([old.id])
 
     def forget(self, manifest_ids: Iterable[str]) -> None:
         """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""

@@ -74,7 +74,7 @@ class Publisher:
                     files[number - 1], modified=status.st_mtime_ns, path=target + rest, claim=claim, fingerprint=""
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
-            moves.append(Move(target, sources, self._relative(tree) if tree else "", wanted))
+            moves.append(Move(target, sources, wanted, self._relative(tree) if tree else ""))
         return replace(
             manifest,
             dir=dir,
@@ -143,7 +143,7 @@ class Publisher:
                     permissions.apply(source)
                 while not _move(source, self._root / moves[index].target, reserved=is_retry):
                     is_retry, taken = False, moves[index].target
-                    target = self._free_path(move.wanted or move.target, set())
+                    target = self._free_path(move.wanted, set())
                     for number in move.staged:
                         path = _checked(target + files[number - 1].path[len(taken) :])
                         files[number - 1] = replace(files[number - 1], path=path, claim=self._manifests.next_stamp())

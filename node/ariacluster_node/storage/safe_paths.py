@@ -126,9 +126,9 @@ def set_owner(path: Path, manifest_id: str) -> None:
         os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)
 
 
-def has_other_owner(descriptor: int, manifest_id: str) -> bool:
+def has_other_owner(descriptor: int, *manifest_ids: str) -> bool:
     with suppress(OSError, AttributeError):
-        return os.getxattr(descriptor, _OWNER) != manifest_id.encode()
+        return os.getxattr(descriptor, _OWNER) not in map(str.encode, manifest_ids)
     return False
 
 

@@ -390,7 +390,7 @@ class StoredFiles:
             with self._manifests.current():
                 try:
                     with closing(self.open_now(manifest_id, number)) as file:
-                        if has_other_owner(file.descriptor, manifest_id):
+                        if has_other_owner(file.descriptor, manifest.id, manifest.former_id):
                             continue
                         if not self._unlink(file, proof):
                             kept.append(entry.path)

@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from tests.integration.files.steps import delete, gone, stored_on
 from tests.support import nodes, processes
 from tests.support.nodes import Node
 from tests.support.servers import origin, torrent
@@ -135,21 +136,29 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
         nas = await cluster.leader()
         [laptop] = [node for node in cluster.nodes if node is not nas]
         await nas.post(f"/nodes/{nas.name}/drain", {})
-        paths = [f"/bytes/{SIZE}/{name}" for name in ("twice", "paused", "finished")]
-        twice, paused, finished = [await add(laptop, server.url(path, **SLOW), 201) for path in paths]
-        for task_id in (twice, paused, finished):
+        paths = [f"/bytes/{SIZE}/{name}" for name in ("twice", "paused", "finished", "delivered", "changed")]
+        targets = [None, None, None, laptop.name, None]
+        twice, paused, finished, delivered, changed = [
+            await add(laptop, server.url(path, **SLOW), 201, deliver_to=target)
+            for path, target in zip(paths, targets, strict=True)
+        ]
+        for task_id in (twice, paused, finished, delivered, changed):
             await shown(laptop, task_id, "downloading", min_bytes=1)
         await nas.post(f"/nodes/{nas.name}/undrain")
 
         await laptop.process.signal_family(signal.SIGSTOP)
-        server.throttle(paths[0], 10**9)
-        assert (await shown(nas, twice, "completed"))["worker_name"] == nas.name
+        for path in (paths[0], *paths[3:]):
+            server.throttle(path, 10**9)
+        for task_id, state in ((twice, "completed"), (delivered, "delivering"), (changed, "completed")):
+            assert (await shown(nas, task_id, state))["worker_name"] == nas.name
         await nas.process.signal_family(signal.SIGSTOP)
         await laptop.kill()
+        server.put(paths[4], bytes(SIZE))
         await laptop.process.signal_family(signal.SIGCONT)
         await laptop.start("--no-mdns")
-        own_file = cluster.path(await shown(laptop, twice, "completed"))
-        assert own_file.is_relative_to(laptop.downloads)
+        own_files = [cluster.path(await shown(laptop, task_id, "completed")) for task_id in (twice, delivered, changed)]
+        assert own_files == [laptop.downloads / name for name in ("twice", "delivered", "changed")]
+        inodes = [file.stat().st_ino for file in own_files]
         assert (await laptop.post(f"/tasks/{paused}/pause"))[0] == 200
         server.throttle(paths[2], 10**9)
         await shown(laptop, finished, "completed")
@@ -163,9 +172,16 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
             await shown(node, paused, "paused")
             assert (await shown(node, finished, "completed"))["worker_name"] == laptop.name
             assert (await shown(node, twice, "completed"))["worker_name"] == nas.name
+        await stored_on({"id": twice}, nas, laptop)
+        assert cluster.path(await stored_on({"id": delivered}, laptop)) == own_files[1]
         # The laptop checks its folder after a hand-over, and would delete the file of a losing attempt.
         await shown(laptop, await add(laptop, server.url("/bytes/10/later"), 201, node=laptop.name), "completed")
-        assert own_file.read_bytes() == server.body(paths[0])
+        await stored_on({"id": changed}, nas)
+        assert [file.stat().st_ino for file in own_files] == inodes
+        assert own_files[0].read_bytes() == server.body(paths[0])
+        for task_id in (twice, delivered, changed):
+            await delete(nas, {"id": task_id})
+        await gone(*own_files)
 
 
 async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(tmp_path: Path) -> None:

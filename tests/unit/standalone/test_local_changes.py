@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import CopyState, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands, unlisted_manifests
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands, rejected_manifests
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -55,12 +55,12 @@ def apart(*common: Step) -> tuple[ClusterState, LocalTable]:
 
 
 def combined(*, here: Sequence[Step], there: Sequence[Step], common: Sequence[Step] = ()) -> tuple[Task, list[str]]:
-    """Return the task after the hand-over, and the manifests whose files are left to the user."""
+    """Return the task after the hand-over, and the manifests whose files must stay although they have lost."""
     cluster, table = apart(*common)
     play(table.state, here, table)
     play(cluster, there)
     apply(cluster, proposal(*hand_over_commands(table.changes[T], cluster, "laptop")))
-    return cluster.tasks[T], unlisted_manifests(table.changes.values(), cluster)
+    return cluster.tasks[T], rejected_manifests(table.changes.values(), cluster)
 
 
 TAKEN_OVER = [c.Release(T, 1, ""), assign("nas"), c.Start(T, 2)]
@@ -110,13 +110,15 @@ def test_finished_files_complete_a_task_that_was_taken_over() -> None:
         assign("laptop"),
         complete("own"),
     ]
-    task, unlisted = combined(here=here, there=TAKEN_OVER)
-    assert (task.state, task.node, unlisted) == (TaskState.COMPLETED, "laptop", [])
+    task, rejected = combined(here=here, there=TAKEN_OVER)
+    assert (task.state, task.node, rejected) == (TaskState.COMPLETED, "laptop", [])
 
 
-def test_finished_files_that_the_cluster_does_not_take_are_left_to_the_user() -> None:
+def test_finished_files_that_the_cluster_does_not_take_stay_if_they_were_shown_as_completed() -> None:
     assert combined(here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == ["own"]
     assert combined(here=[complete("own")], there=[edit(node="nas")])[1] == ["own"]
+    to_nas = [edit(deliver_to="nas")]
+    assert combined(common=to_nas, here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == []
 
 
 def test_second_download_replaces_the_lost_files() -> None:
@@ -125,8 +127,8 @@ def test_second_download_replaces_the_lost_files() -> None:
         return c.ReportCopy(task=T, folder="laptop", manifest="lost", expected=expected, state=CopyState.DAMAGED)
 
     here: list[Step] = [lose, c.Retry(T), assign("laptop"), complete("again")]
-    task, unlisted = combined(common=[complete("lost")], here=here, there=[edit(deliver_to="nas")])
-    assert (task.state, task.result and task.result.manifest, unlisted) == (TaskState.DELIVERING, "again", [])
+    task, rejected = combined(common=[complete("lost")], here=here, there=[edit(deliver_to="nas")])
+    assert (task.state, task.result and task.result.manifest, rejected) == (TaskState.DELIVERING, "again", [])
 
 
 def test_task_stays_own_after_a_part_of_the_changes_was_handed_over() -> None:
