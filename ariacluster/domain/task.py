@@ -329,6 +329,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     source: str = ""
     request_hash: int = 0
     """See `Submit`."""
+    handed_over: int = 0
+    """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
     created_at: int
     updated_at: int
 

@@ -95,8 +95,8 @@ async def download_once(for_node: Sequence[str], for_add: Sequence[str], output:
 async def _download_with_new_node(pid: int, for_add: Sequence[str]) -> int:
     while not (found := [node for node in local_nodes.running() if node.pid == pid]):  # noqa: ASYNC110
         await asyncio.sleep(POLL_INTERVAL_S)
-    await wait_until_ready(found[0])
-    add = await asyncio.create_subprocess_exec(*_add(found[0], for_add), env=os.environ | {TEMPORARY_NODE: "1"})
+    command = await _add_command(found[0], for_add)
+    add = await asyncio.create_subprocess_exec(*command, env=os.environ | {TEMPORARY_NODE: "1"})
     async with _stopped_afterwards(add):
         return await add.wait()
 
@@ -111,9 +111,9 @@ async def _stopped_afterwards(process: asyncio.subprocess.Process) -> AsyncItera
         await process.wait()
 
 
-async def wait_until_ready(node: RunningNode) -> None:
-    """Wait until the node takes downloads: it is a member with a leader, or works on its own. Raise `Failed` after
-    `READY_TIMEOUT_S`."""
+async def wait_until_ready(node: RunningNode) -> str:
+    """Return the id of the node once it takes downloads: it is a member with a leader, or works on its own. Raise `Failed`
+    after `READY_TIMEOUT_S`."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url) as client:
             while True:
@@ -121,7 +121,7 @@ async def wait_until_ready(node: RunningNode) -> None:
                     status = await client.status()
                     is_member = any(member.id == status.node.id for member in await client.nodes())
                     if is_member and (status.cluster.leader or status.cluster.standalone):
-                        return
+                        return status.node.id
                 await asyncio.sleep(POLL_INTERVAL_S)
     raise Failed(
         "Nothing was downloaded: the node has not joined a cluster. `ariacluster doctor` looks for the cause.",
@@ -129,9 +129,10 @@ async def wait_until_ready(node: RunningNode) -> None:
     )
 
 
-def _add(node: RunningNode, for_add: Sequence[str]) -> list[str]:
+async def _add_command(node: RunningNode, for_add: Sequence[str]) -> list[str]:
+    node_id = await wait_until_ready(node)  # two machines may have the same name
     # The cluster may deliver all files to another machine by default. The user's own options come last, and so win.
-    return _command("--url", node.url, "add", "--watch", "--node", node.name, "--deliver-to", node.name, *for_add)
+    return _command("--url", node.url, "add", "--watch", "--node", node_id, "--deliver-to", node_id, *for_add)
 
 
 def _command(*arguments: str) -> list[str]:
@@ -169,8 +170,7 @@ def main(arguments: Sequence[str]) -> int:
         _replace_process(_command("up", *for_node))
     try:
         if not for_node and (running := local_nodes.running()):
-            asyncio.run(wait_until_ready(running[0]))
-            _replace_process(_add(running[0], for_add))
+            _replace_process(asyncio.run(_add_command(running[0], for_add)))
         return asyncio.run(_until_signal(for_node, for_add, Output()))
     except Failed as error:
         sys.stderr.write(f"{error}\n")

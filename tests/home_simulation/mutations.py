@@ -5,7 +5,7 @@ from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.voter_changes import VoterChanges
 from ariacluster_node.raft import voter_configuration
 from ariacluster_node.scheduler import decisions
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster_node.standalone.local_changes import LocalTable, _local_commands, hand_over_commands
 from ariacluster_node.standalone.service import Standalone
 from ariacluster_node.state import cluster_commands
 from ariacluster_node.worker.worker import Worker
@@ -56,16 +56,16 @@ MUTATIONS = {
         "sl add:a pause:a cut:b wait resume:b wait",
     ),
     "repeated-pause": Mutation(
-        hand_over_commands,
-        "change.has_run_control and own.state in",
-        "False and own.state in",
+        _local_commands,
+        "yield Pause(own.id)",
+        "pass",
         "a pause is lost",
         "ss add add add add cut:b wait pause:b pause:b pause:b pause:b wait wait",
     ),
     "completed-alone": Mutation(
-        hand_over_commands,
-        "result := _new_result(change)",
-        "result := None",
+        _local_commands,
+        "result, wanted = _new_result(change),",
+        "result, wanted = None,",
         "a completed task is",
         "ss add add add add add add cut:b pause:a pause:a pause:a pause:a pause:a pause:a wait",
     ),

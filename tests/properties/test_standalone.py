@@ -1,10 +1,13 @@
 """Whatever a standalone node and its cluster do meanwhile, the hand-over loses neither side's work."""
 
+from unittest import mock
+
 import msgspec
 import pytest
 from hypothesis import given, settings
 
-from ariacluster.domain.task import TaskState
+from ariacluster.domain.task import Task, TaskState
+from ariacluster_node.standalone import local_changes
 from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Proposal, Refusal
@@ -13,7 +16,7 @@ from ariacluster_node.state.state_machine import apply
 from tests.support.models.invariants import check
 
 from .strategies import MEMBERS, START, Author, Step, histories
-from .test_merge import apart, rows
+from .test_merge import apart
 from .test_state_machine import through_a_snapshot
 
 ME = MEMBERS[0]
@@ -30,9 +33,19 @@ def work_alone(state: ClusterState, steps: list[Step]) -> LocalTable:
 
 
 def hand_over(changes: dict[str, LocalChange], cluster: ClusterState, name: str) -> None:
-    commands = [one for change in changes.values() for one in hand_over_commands(change, cluster, ME.id)]
-    assert not apply(cluster, Proposal(id=name, at=START, node=ME.id, commands=tuple(commands))).faults
+    with mock.patch.object(local_changes, "apply", apply_without_faults):
+        commands = tuple(hand_over_commands(changes.values(), cluster, ME.id))
+    apply_without_faults(cluster, Proposal(id=name, at=START, node=ME.id, commands=commands))
     check(cluster)
+
+
+def apply_without_faults(state: ClusterState, proposal: Proposal) -> None:
+    assert not apply(state, proposal).faults
+
+
+def rows(state: ClusterState) -> dict[str, Task]:
+    """Return the tasks without the fields that differ between a node's own table and the cluster's."""
+    return {row.id: msgspec.structs.replace(row, seq=0, handed_over=0) for row in state.tasks.values()}
 
 
 @pytest.mark.slow
@@ -66,6 +79,8 @@ def test_changed_cluster_keeps_its_files_and_gets_the_decisions(
     removed = set(cluster.removed_ids)
     hand_over(table.changes, cluster, "once")
     after = rows(cluster)
+    hand_over(table.changes, cluster, "twice")
+    assert rows(cluster) == after
     assert after.keys() == (before.keys() | table.state.tasks.keys()) - removed - table.state.removed_ids.keys()
     for task_id, row in after.items():
         change, known = table.changes.get(task_id), before.get(task_id)

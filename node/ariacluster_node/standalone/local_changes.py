@@ -11,12 +11,13 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import Result, Task, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import CopyJob, Result, Task, TaskState, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
     Assign,
     Cancel,
+    CancelCopy,
     Command,
     Complete,
     CompleteEarlier,
@@ -41,6 +42,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash
+from ariacluster_node.state.file_locations import HAS_FILES
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.queue import PendingQueue
@@ -48,6 +50,7 @@ from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.credential_detection import with_links
 
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
+STOPPED = (PAUSED, FAILED, CANCELED)
 
 RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
@@ -169,29 +172,58 @@ def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
         state.next_seq += 1
 
 
-def hand_over_commands(change: LocalChange, cluster: ClusterState, me: str) -> Iterator[Command]:
-    """Yield the commands that bring one change of the node `me` into the cluster. If an `ImportTask` among them is refused
-    as a conflict, the task has changed once more: ask again."""
-    base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
-    if own is None and known is not None:
-        yield Remove(base.id, change.with_data)
-    elif own is None:
-        # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left to delete.
-        yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
-    elif known is None or task_hash(known) == task_hash(base):
-        yield ImportTask(own, replaces=task_hash(known))
-    elif task_hash(known) != task_hash(own) and (known.state is not CANCELED or base.state is CANCELED):
-        if (combined := _with_progress(base, own, known, me)) != known:
-            yield ImportTask(combined, replaces=task_hash(known))
-        should_run = own.state not in (PAUSED, FAILED, CANCELED) or _new_result(change)
-        if change.has_run_control and should_run and combined.state in (PAUSED, FAILED, CANCELED):
-            yield Resume(base.id) if combined.state is PAUSED else Retry(base.id)
-        yield from _edits(base, own, known)
-        if result := _new_result(change):
-            copy = next((copy for copy in own.copies if copy.original), None)
-            yield CompleteEarlier(base.id, own.attempt, me, result, copy, files_hash(own.spec))
-        if change.has_run_control and own.state in (PAUSED, CANCELED):
-            yield Pause(base.id) if own.state is PAUSED else Cancel(base.id)
+def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me: str) -> Iterator[Command]:
+    """Yield one command for each change of the node `me` that the cluster lacks. If an `ImportTask` is refused as a
+    conflict, the task has changed once more: ask again."""
+    for change in changes:
+        base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
+        if own is None and known is not None:
+            yield Remove(base.id, change.with_data)
+        elif own is None:
+            # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left.
+            yield ImportRemovals((base.id,), (base.id,) if change.with_data else ())
+        elif known is None or known.handed_over != task_hash(own):
+            task = own if known is None or task_hash(known) == task_hash(base) else _merged(change, own, cluster, me)
+            yield ImportTask(replace(task, handed_over=task_hash(own)), replaces=task_hash(known))
+
+
+def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
+    """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
+    known = cluster.tasks[own.id]
+    if known.state is CANCELED and change.base.state is not CANCELED:
+        return known
+    state, known = ClusterState(), _with_progress(change.base, own, known, me)
+    state.members, state.settings = cluster.members, cluster.settings
+    state.put(known)
+    commands = tuple(_local_commands(change, own, known, me))
+    apply(state, Proposal(id="merge", at=max(own.updated_at, known.updated_at), node=me, commands=commands))
+    return state.tasks[own.id]
+
+
+def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Iterator[Command]:
+    """Yield the commands that repeat on `known` what has happened here. The user's last word here decides whether the task
+    runs, and otherwise the cluster's."""
+    result, wanted = _new_result(change), own.state if change.has_run_control else known.state
+    if known.state in STOPPED and (result or wanted not in STOPPED):
+        yield Resume(own.id) if known.state is PAUSED else Retry(own.id)  # a task that has ended takes no edits
+    yield from _edits(change.base, own, known)
+    if result:
+        original = next((copy for copy in own.copies if copy.original), None)
+        yield CompleteEarlier(own.id, own.attempt, me, result, original, files_hash(own.spec))
+    if wanted is PAUSED:
+        yield Pause(own.id)
+    elif wanted is CANCELED:
+        yield Cancel(own.id)
+    elif change.has_run_control:  # canceling a completed task only ends its moves and copies
+        yield from (CancelCopy(own.id, folder, CopyJob.USER) for folder in _user_jobs(change.base) - _user_jobs(own))
+
+
+def _user_jobs(task: Task) -> set[str]:
+    return {copy.folder for copy in task.copies if copy.job is CopyJob.USER}
+
+
+def _holders(task: Task) -> set[str]:
+    return {copy.folder for copy in task.copies if copy.state in HAS_FILES}
 
 
 def _new_result(change: LocalChange) -> Result | None:
@@ -200,8 +232,7 @@ def _new_result(change: LocalChange) -> Result | None:
 
 def _with_progress(base: Task, own: Task, known: Task, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
-    has_no_new_copy = {copy.folder for copy in known.copies} <= {copy.folder for copy in base.copies}
-    if known.result is not None and known.result == base.result != own.result and has_no_new_copy:
+    if known.result is not None and known.result == base.result != own.result and _holders(known) <= _holders(base):
         # Its files were lost, and the user has asked for them again.
         known = replace(known, state=TaskState.PENDING, result=None, copies=(), delivery_due=False, validator="")
     if known.result is not None:

@@ -199,11 +199,7 @@ class Standalone:
 
     async def _hand_over_batch(self, batch: dict[str, LocalChange]) -> None:
         replica = self._replica
-        commands = [
-            _fitting(command)
-            for change in batch.values()
-            for command in hand_over_commands(change, replica.committed, replica.node_id)
-        ]
+        commands = list(map(_fitting, hand_over_commands(batch.values(), replica.committed, replica.node_id)))
         outcomes = await replica.propose_to_cluster(commands) if commands else []
         for command, outcome in zip(commands, outcomes, strict=True):
             if outcome is not None and outcome.code == "moved":

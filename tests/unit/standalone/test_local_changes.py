@@ -4,10 +4,22 @@ import secrets
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyState, FileEntry, Priority, Result, Task, TaskSpec, TaskState, spec_hash
+from ariacluster.domain.task import (
+    CopyJob,
+    CopyState,
+    FailureKind,
+    FileEntry,
+    Priority,
+    Result,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+)
 from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands, rejected_manifests
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
@@ -59,7 +71,7 @@ def combined(*, here: Sequence[Step], there: Sequence[Step], common: Sequence[St
     cluster, table = apart(*common)
     play(table.state, here, table)
     play(cluster, there)
-    apply(cluster, proposal(*hand_over_commands(table.changes[T], cluster, "laptop")))
+    apply(cluster, proposal(*hand_over_commands(table.changes.values(), cluster, "laptop")))
     return cluster.tasks[T], rejected_manifests(table.changes.values(), cluster)
 
 
@@ -121,12 +133,48 @@ def test_finished_files_that_the_cluster_does_not_take_stay_if_they_were_shown_a
     assert combined(common=to_nas, here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == []
 
 
-def test_second_download_replaces_the_lost_files() -> None:
-    def lose(task: Task) -> c.Command:
-        expected = copy_hash(task.copies[0])
-        return c.ReportCopy(task=T, folder="laptop", manifest="lost", expected=expected, state=CopyState.DAMAGED)
+def test_finished_files_complete_a_task_that_has_failed_in_the_cluster_with_their_edits() -> None:
+    failure = c.Fail(T, 2, FailureKind.ORIGIN, 3, "", 0, permanent=True)
+    here = [edit(out="better", deliver_to="laptop"), complete("own")]
+    task, _ = combined(common=[edit(deliver_to="nas")], here=here, there=[*TAKEN_OVER, failure])
+    assert (task.state, task.spec.out, task.spec.deliver_to) == (TaskState.COMPLETED, "better", "laptop")
 
-    here: list[Step] = [lose, c.Retry(T), assign("laptop"), complete("again")]
+
+def test_edit_of_the_request_does_not_end_a_pause_of_the_cluster() -> None:
+    task, _ = combined(here=[edit(options={"split": "2"})], there=[c.Relink(T, ("http://mirror/file",)), c.Pause(T)])
+    assert task.state is TaskState.PAUSED
+
+
+def test_canceled_move_ends_in_the_cluster() -> None:
+    move = [complete("own"), c.WantCopy(T, "nas", CopyJob.USER, "laptop")]
+    task, _ = combined(common=move, here=[c.Cancel(T)], there=[c.RevokeLinks(T)])
+    assert [copy.folder for copy in task.copies] == ["laptop"]
+
+
+@pytest.mark.parametrize("there", [[], TAKEN_OVER], ids=["unchanged", "changed"])
+def test_hand_over_that_is_repeated_after_a_crash_keeps_newer_decisions(there: list[Step]) -> None:
+    cluster, table = apart()
+    play(table.state, [c.Cancel(T)], table)
+    play(cluster, there)
+    play(cluster, [*hand_over_commands(table.changes.values(), cluster, "laptop"), c.Retry(T)])
+    assert not list(hand_over_commands(table.changes.values(), cluster, "laptop"))
+
+
+def report(folder: str, state: CopyState, **fields: Any) -> Step:
+    return lambda task: c.ReportCopy(
+        task=T, folder=folder, manifest="lost", expected=copy_hash(task.copy_in(folder)), state=state, **fields
+    )
+
+
+def test_retry_of_lost_files_keeps_a_copy_that_has_arrived_meanwhile() -> None:
+    common = [edit(deliver_to="nas"), complete("lost"), c.WantCopy(T, "nas", CopyJob.DELIVERY)]
+    here = [report("laptop", CopyState.DAMAGED), c.Retry(T)]
+    task, _ = combined(common=common, here=here, there=[report("nas", CopyState.STORED, arrived=True)])
+    assert (task.state, task.copies[0].folder) == (TaskState.COMPLETED, "nas")
+
+
+def test_second_download_replaces_the_lost_files() -> None:
+    here: list[Step] = [report("laptop", CopyState.DAMAGED), c.Retry(T), assign("laptop"), complete("again")]
     task, rejected = combined(common=[complete("lost")], here=here, there=[edit(deliver_to="nas")])
     assert (task.state, task.result and task.result.manifest, rejected) == (TaskState.DELIVERING, "again", [])
 
