@@ -4,6 +4,7 @@ A `Step` is relative (the task's attempt plus an offset, the clock plus a jump),
 It becomes a proposal when it is applied to a state.
 """
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -218,31 +219,35 @@ NEXT: dict[TaskState | None, tuple[str, ...]] = {
 }
 """The commands that `next` expands to in each state, so that random histories reach late states."""
 
-PARTS: dict[str, st.SearchStrategy[Any]] = {
-    "action": st.sampled_from(VERBS),
-    "task": st.sampled_from(TASKS),
-    "offset": st.sampled_from([*[0] * 24, -1, 1, 5]),
-    "node": st.sampled_from((*NODES, *NODES, "nobody")),
-    "spec": specs,
-    "member": members,
-    "result": st.sampled_from(RESULTS),
-    "end": st.sampled_from(ENDS),
-    "jitter": st.sampled_from(JITTERS),
-    "size": st.sampled_from(SIZES),
-    "validator": st.sampled_from(["", "", '"one"', "Wed, 21 Oct 2015 07:28:00 GMT"]),
-    "time": st.sampled_from([0, 0, 0, 1, 5_000, 60_000, 10**15, -1]),
-    "way": st.sampled_from(range(60)),
-    "fetch": st.booleans(),
-    "only": st.booleans(),
-    "links": st.sampled_from(LINKS),
-    "policy": st.sampled_from(POLICIES),
-    "limits": st.sampled_from(TUNINGS),
+PARTS: dict[str, Sequence[Any]] = {
+    "action": VERBS,
+    "task": TASKS,
+    "offset": [*[0] * 24, -1, 1, 5],
+    "node": (*NODES, *NODES, "nobody"),
+    "spec": SPECS,
+    "member": MEMBERS,
+    "result": RESULTS,
+    "end": ENDS,
+    "jitter": JITTERS,
+    "size": SIZES,
+    "validator": ["", "", '"one"', "Wed, 21 Oct 2015 07:28:00 GMT"],
+    "time": [0, 0, 0, 1, 5_000, 60_000, 10**15, -1],
+    "way": range(60),
+    "fetch": [False, True],
+    "only": [False, True],
+    "links": LINKS,
+    "policy": POLICIES,
+    "limits": TUNINGS,
 }
 
 
-@st.composite
-def intents(draw: st.DrawFn) -> Intent:
-    return Intent(**{name: draw(part) for name, part in PARTS.items()})
+def _intent(picks: bytes) -> Intent:
+    parts = zip(PARTS.items(), picks, strict=True)
+    return Intent(**{name: values[pick * len(values) // 256] for (name, values), pick in parts})
+
+
+intents = st.binary(min_size=len(PARTS), max_size=len(PARTS)).map(_intent)
+"""One byte picks each part. With a draw for each part, Hypothesis spends most of the time of a test on generating it."""
 
 
 class Step(NamedTuple):
@@ -256,7 +261,7 @@ class Step(NamedTuple):
 
 steps = st.builds(
     Step,
-    intents=st.lists(intents(), min_size=0, max_size=3),
+    intents=st.lists(intents, min_size=0, max_size=3),
     jump=st.sampled_from([0, 1, 2_000, 30_000, 400_000, -10_000, -1]),
     again=st.sampled_from([*[None] * 12, 1, 2, 5]),
     stolen=st.booleans(),
@@ -275,9 +280,9 @@ FILE_VERBS = (
 def file_histories(draw: st.DrawFn) -> list[Step]:
     """Histories of one task that begin with its download. In `histories`, few tasks get that far."""
     spec = st.sampled_from([spec for spec in SPECS if spec.deliver_to or spec.copies])
-    first = draw(intents())._replace(offset=0, node="a", spec=draw(spec), way=1)
+    first = draw(intents)._replace(offset=0, node="a", spec=draw(spec), way=1)
     chosen = [first._replace(action=action) for action in ("submit", "assign", "complete")]
-    later = st.tuples(intents(), st.sampled_from(FILE_VERBS), spec | specs)
+    later = st.tuples(intents, st.sampled_from(FILE_VERBS), spec | specs)
     chosen += [
         one._replace(action=verb, spec=new) for one, verb, new in draw(st.lists(later, min_size=15, max_size=25))
     ]
