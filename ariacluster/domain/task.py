@@ -331,6 +331,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """See `Submit`."""
     handed_over: int = 0
     """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
+    kept_manifests: tuple[str, ...] = ()
+    """Downloads that a standalone node has finished. Its user knows their files, so these stay even if another attempt wins."""
     created_at: int
     updated_at: int
 

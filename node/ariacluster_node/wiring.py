@@ -225,7 +225,7 @@ class Wiring:
             before_first_cluster=self.home_networks.record_first,
             invited_by=tuple(settings.join),
         )
-        self.standalone = Standalone(replica, self.local_node, adapters.data_folder, adapters.stored_files)
+        self.standalone = Standalone(replica, self.local_node, adapters.data_folder)
         self.cluster_merge = ClusterMerge(
             self.local_node,
             replica,

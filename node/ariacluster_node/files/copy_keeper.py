@@ -398,7 +398,7 @@ class CopyKeeper:
 
     async def _reconcile(self, task: Task, lane: _Lane) -> None:
         copy, is_keeper = task.copy_in(self._files.folder), self.work.is_keeper(task)
-        if copy is None or copy.state is CopyState.WANTED:
+        if task.kept_manifests and (copy is None or copy.state is CopyState.WANTED):
             await self.work.adopt(task)
         if copy and lane in _FETCHING:
             await self.work.fetch(task, copy)
@@ -407,8 +407,8 @@ class CopyKeeper:
             await self.work.discard(task.id)
         if task.result is None:
             return
-        heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))
-        if copy is None and any(head.id == task.result.manifest for head in heads):
+        known = {head.id for head in await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))}
+        if copy is None and task.result.manifest in known:
             await self._files.finish_publishing(task.result.manifest)
             await self.work.check(task)
         elif copy and is_keeper and copy.state is not CopyState.WANTED:
@@ -416,9 +416,8 @@ class CopyKeeper:
                 await self.work.check(task, Depth.FULL if lane is _Lane.VERIFY else Depth.QUICK)
             if (copy.surplus or copy.state is CopyState.DROPPING) and lane is _Lane.CHECK and not copy.job:
                 await self.work.drop(task, copy, self._fresh_arrivals(task.id))
-        for head in heads if lane is _Lane.CHECK else ():
-            if head.id != task.result.manifest and not head.is_protected:
-                await self.work.drop_other_attempt(task, head.id)
+        for manifest_id in known - {task.result.manifest, *task.kept_manifests} if lane is _Lane.CHECK else ():
+            await self.work.drop_other_attempt(task, manifest_id)
 
     def _is_paused(self, task_id: str) -> bool:
         return task_id in self._pauses and self._pauses[task_id].until > _now()

@@ -191,22 +191,27 @@ class CopyWork:
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
 
     async def adopt(self, task: Task) -> None:
-        """Make the protected files of an attempt that has lost this folder's copy, if they have the winner's bytes."""
-        if (result := task.result) is None or not (stored := self._stored(task)):
-            return
+        """Make the files of one of `Task.kept_manifests` this folder's copy, if they have the bytes of the task's result."""
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(task.id))
-        for head in () if any(head.id == result.manifest for head in heads) else heads:
+        if (result := task.result) is None or any(head.id == result.manifest for head in heads):
+            return
+        for head in (head for head in heads if head.id in task.kept_manifests):
             pair = head.id, result.manifest
-            if not head.is_protected or head.files_hash != files_hash(task.spec) or pair in self._differing:
+            if head.files_hash != files_hash(task.spec) or pair in self._differing:
                 continue
-            if await self._files.is_staged(task.id):
-                raise NotReady("file_error.outdated")  # the worker still uses the manifest
-            await self._files.hash(head.id)
+            # The worker may still use the manifest, or the other copies may be out of reach.
+            if await self._files.is_staged(task.id) or not (stored := self._stored(task)):
+                raise NotReady("file_error.outdated")
             listing = await self._proven_listing(task, stored[0])
-            files, faults, _ = await self._files.check(head.id, Depth.SURE)
+            # Another copy may be deleted for this one, whose disk may have changed bytes without a trace.
+            await self._files.check(head.id, Depth.FULL)
+            await self._files.hash(head.id)
+            files, faults, _ = await self._files.check(head.id)
             if not faults and [file.digests for file in files.values()] == [file.digests for file in listing.files]:
                 await self._files.from_manifests(partial(Manifests.adopt, manifest_id=head.id, winner=result))
                 return
+            if away := next((fault for fault in faults.values() if isinstance(fault, Unavailable)), None):
+                raise away
             self._differing.add(pair)
 
     async def _fetch(self, task_id: str, incoming: Path, numbers: set[int] | None) -> _Fetched:

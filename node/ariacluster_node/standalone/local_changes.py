@@ -42,7 +42,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash
-from ariacluster_node.state.file_locations import HAS_FILES
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.queue import PendingQueue
@@ -190,6 +190,8 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
 def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
     known = cluster.tasks[own.id]
+    if (result := _new_result(change)) and not _is_leaving(own, cluster):
+        known = replace(known, kept_manifests=(*known.kept_manifests, result.manifest))
     if known.state is CANCELED and change.base.state is not CANCELED:
         return known
     state, known = ClusterState(), _with_progress(change.base, own, known, me)
@@ -216,6 +218,13 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
         yield Cancel(own.id)
     elif change.has_run_control:  # canceling a completed task only ends its moves and copies
         yield from (CancelCopy(own.id, folder, CopyJob.USER) for folder in _user_jobs(change.base) - _user_jobs(own))
+
+
+def _is_leaving(task: Task, cluster: ClusterState) -> bool:
+    """Return whether the files only wait where they were downloaded until they are delivered to other nodes."""
+    targets = target_folders(task, folders_of(cluster.members))
+    is_at_target = any(copy.original and copy.folder in targets for copy in task.copies)
+    return task.state is TaskState.DELIVERING and not (is_at_target or task.spec.copies)
 
 
 def _user_jobs(task: Task) -> set[str]:
@@ -251,6 +260,8 @@ def _with_progress(base: Task, own: Task, known: Task, me: str) -> Task:
 def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     """Yield the commands that give the cluster's task the fields that the user has changed here."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
+    if known.result is not None:
+        names &= {"deliver_to", "copies"}  # an edit of any other field would be refused as a whole
     if names & _REQUEST:
         # A mix could send the secrets of one side to the server or proxy of the other. No command brings an upload back.
         is_possible = own.spec.document in (None, known.spec.document)
@@ -263,14 +274,3 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
         yield Edit(base.id, edited, spec_hash(current))
     if own.queue_position != base.queue_position:
         yield SetQueuePosition(base.id, own.queue_position)
-
-
-def rejected_manifests(changes: Iterable[LocalChange], cluster: ClusterState) -> list[str]:
-    """Return the manifests of the downloads that this node has completed alone, and that the cluster has not accepted."""
-    return [
-        result.manifest
-        for change in changes
-        if change.task and change.task.state is TaskState.COMPLETED
-        if (result := _new_result(change)) and (known := cluster.tasks.get(change.base.id))
-        if known.result is None or known.result.manifest != result.manifest
-    ]

@@ -1,7 +1,6 @@
 """Switch a node to its own copy of the state while it has no leader, and back once the cluster has its changes."""
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 
@@ -13,7 +12,7 @@ from ariacluster.domain.task import Task
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.standalone.journal import Journal
-from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands, rejected_manifests
+from ariacluster_node.standalone.local_changes import LocalChange, LocalTable, hand_over_commands
 from ariacluster_node.state import log_codec, merge_rules, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, Outcome, Proposal, Refusal
@@ -21,7 +20,6 @@ from ariacluster_node.state.credential_encryption import reencrypt_task
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import apply
-from ariacluster_node.storage.stored_files import StoredFiles
 from ariacluster_node.system.concurrency import WakeEvent, finish_in_thread
 from ariacluster_node.system.node_info import Membership
 
@@ -49,17 +47,10 @@ MAX_ROW_BYTES = 30 * 1024
 class Standalone:
     """The `Fallback` of a replica."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        local_node: LocalNode,
-        data_folder: DataFolder,
-        files: StoredFiles,
-    ) -> None:
+    def __init__(self, replica: Replica, local_node: LocalNode, data_folder: DataFolder) -> None:
         self._replica = replica
         self._local_node = local_node
         self._data_folder = data_folder
-        self._files = files
         self.changes: dict[str, LocalChange] = {}
         self.is_loaded = False
         self._journal: Journal | None = None
@@ -206,10 +197,6 @@ class Standalone:
                 raise Unavailable(outcome.detail)  # the merge takes the changes along
             if outcome is not None and outcome.code == "conflict" and isinstance(command, ImportTask):
                 del batch[command.imported.id]
-        if rejected := rejected_manifests(batch.values(), replica.committed):
-            # The user was told where these files are, so they must not be deleted as duplicates.
-            with suppress(AriaClusterError):
-                await self._files.from_manifests(lambda manifests: manifests.protect(rejected))
         for task_id in batch:
             del self.changes[task_id]
         self._unsaved |= dict.fromkeys(batch)

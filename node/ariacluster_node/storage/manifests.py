@@ -87,8 +87,7 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `moves`: set until the files are in place. `downloader`: the node whose staging folder they come from, for which this is the
     receipt. `content` and `files_hash`: see `PublishRequest`. `stamp` orders its versions. One without files is forgotten.
-    `ignores_case`: its disk is case-insensitive. `is_protected`: a standalone node has shown these files as completed, so
-    they stay even though the attempt has lost. `former_id`: of the attempt that has downloaded them, if they were adopted.
+    `ignores_case`: its disk is case-insensitive. `former_id`: the id under which its files were published, see `adopt`.
     """
 
     id: str
@@ -102,7 +101,6 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     files_hash: int = 0
     stamp: int = 0
     ignores_case: bool = False
-    is_protected: bool = False
     former_id: str = ""
 
 
@@ -222,11 +220,6 @@ class Manifests:
                 with suppress(OSError), self.current():  # the disk may be full, and the old journal is as good
                     self._compact(size)
 
-    def protect(self, manifest_ids: Iterable[str]) -> None:
-        """Set `is_protected`."""
-        with self.current():
-            self.save([replace(one, is_protected=True) for one in filter(None, map(self.get, manifest_ids))])
-
     def adopt(self, manifest_id: str, winner: Result) -> None:
         """Give the files of a manifest to the attempt that has won with the same bytes."""
         with self.current():
@@ -234,7 +227,7 @@ class Manifests:
                 claim = self.next_stamp()
                 files = tuple(replace(file, claim=file.claim and claim) for file in self.files_of(old.id).values())
                 new = replace(old, id=winner.manifest, attempt=winner.attempt, files=files, former_id=old.id)
-                self.save([replace(new, downloader="", is_protected=False)])
+                self.save([replace(new, downloader="")])
                 self.forget([old.id])
 
     def forget(self, manifest_ids: Iterable[str]) -> None:

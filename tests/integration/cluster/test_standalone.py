@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.integration.files.steps import delete, gone, stored_on
+from tests.integration.files.steps import delete, gone, rot, stored_on
 from tests.support import nodes, processes
 from tests.support.nodes import Node
 from tests.support.servers import origin, torrent
@@ -132,24 +132,25 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
 
 
 async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files(tmp_path: Path) -> None:
-    async with nodes.cluster(tmp_path, 2) as cluster, origin.serving() as server:
+    async with nodes.cluster(tmp_path, 2, slots=6) as cluster, origin.serving() as server:
         nas = await cluster.leader()
         [laptop] = [node for node in cluster.nodes if node is not nas]
         await nas.post(f"/nodes/{nas.name}/drain", {})
-        paths = [f"/bytes/{SIZE}/{name}" for name in ("twice", "paused", "finished", "delivered", "changed")]
-        targets = [None, None, None, laptop.name, None]
-        twice, paused, finished, delivered, changed = [
+        paths = [f"/bytes/{SIZE}/{name}" for name in ("twice", "paused", "finished", "delivered", "changed", "rotten")]
+        targets = [None, None, None, laptop.name, None, laptop.name]
+        twice, paused, finished, delivered, changed, rotten = ids = [
             await add(laptop, server.url(path, **SLOW), 201, deliver_to=target)
             for path, target in zip(paths, targets, strict=True)
         ]
-        for task_id in (twice, paused, finished, delivered, changed):
+        for task_id in ids:
             await shown(laptop, task_id, "downloading", min_bytes=1)
         await nas.post(f"/nodes/{nas.name}/undrain")
 
         await laptop.process.signal_family(signal.SIGSTOP)
         for path in (paths[0], *paths[3:]):
             server.throttle(path, 10**9)
-        for task_id, state in ((twice, "completed"), (delivered, "delivering"), (changed, "completed")):
+        for task_id in (twice, delivered, changed, rotten):
+            state = "delivering" if task_id in (delivered, rotten) else "completed"
             assert (await shown(nas, task_id, state))["worker_name"] == nas.name
         await nas.process.signal_family(signal.SIGSTOP)
         await laptop.kill()
@@ -158,6 +159,8 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
         await laptop.start("--no-mdns")
         own_files = [cluster.path(await shown(laptop, task_id, "completed")) for task_id in (twice, delivered, changed)]
         assert own_files == [laptop.downloads / name for name in ("twice", "delivered", "changed")]
+        broken = await shown(laptop, rotten, "completed")
+        await rot(laptop, broken, cluster.path(broken), standalone=True)
         inodes = [file.stat().st_ino for file in own_files]
         assert (await laptop.post(f"/tasks/{paused}/pause"))[0] == 200
         server.throttle(paths[2], 10**9)
@@ -174,6 +177,7 @@ async def test_task_that_both_sides_have_run_keeps_the_users_decisions_and_files
             assert (await shown(node, twice, "completed"))["worker_name"] == nas.name
         await stored_on({"id": twice}, nas, laptop)
         assert cluster.path(await stored_on({"id": delivered}, laptop)) == own_files[1]
+        assert cluster.path(await stored_on(broken, laptop)).read_bytes() == server.body(paths[5])
         # The laptop checks its folder after a hand-over, and would delete the file of a losing attempt.
         await shown(laptop, await add(laptop, server.url("/bytes/10/later"), 201, node=laptop.name), "completed")
         await stored_on({"id": changed}, nas)

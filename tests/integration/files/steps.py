@@ -171,14 +171,17 @@ def edit(path: Path, *, keep_time: bool = False) -> bytes:
     return path.read_bytes()
 
 
-async def rot(node: Node, task: Any, path: Path) -> bytes:
+async def rot(node: Node, task: Any, path: Path, *, standalone: bool = False) -> bytes:
     """Change a bit of the task's file without a trace, like a faulty disk. Return the new content."""
     # Only the first write to a mapped page changes the file's times.
     with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:  # noqa: ASYNC230
         before = os.fstat(file.fileno())
         mapped[-1] = mapped[-1]
         os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))
-        assert not (await verify(node, task))["damaged"]
+        if standalone:  # a verification needs the cluster, but a read renews the fingerprint, too
+            assert await read(node, f"/tasks/{task['id']}/files/1") == (200, mapped[:])
+        else:
+            assert not (await verify(node, task))["damaged"]
         mapped[-1] ^= 1
         return mapped[:]
 

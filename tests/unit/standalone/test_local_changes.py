@@ -20,7 +20,7 @@ from ariacluster.domain.task import (
     TaskState,
     spec_hash,
 )
-from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands, rejected_manifests
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
 from ariacluster_node.state import commands as c
 from ariacluster_node.state import snapshot
 from ariacluster_node.state.cluster_state import ClusterState
@@ -72,7 +72,8 @@ def combined(*, here: Sequence[Step], there: Sequence[Step], common: Sequence[St
     play(table.state, here, table)
     play(cluster, there)
     apply(cluster, proposal(*hand_over_commands(table.changes.values(), cluster, "laptop")))
-    return cluster.tasks[T], rejected_manifests(table.changes.values(), cluster)
+    task = cluster.tasks[T]
+    return task, [one for one in task.kept_manifests if task.result is None or task.result.manifest != one]
 
 
 TAKEN_OVER = [c.Release(T, 1, ""), assign("nas"), c.Start(T, 2)]
@@ -126,11 +127,20 @@ def test_finished_files_complete_a_task_that_was_taken_over() -> None:
     assert (task.state, task.node, rejected) == (TaskState.COMPLETED, "laptop", [])
 
 
-def test_finished_files_that_the_cluster_does_not_take_stay_if_they_were_shown_as_completed() -> None:
+def test_finished_files_that_the_cluster_does_not_take_stay_unless_they_were_to_leave() -> None:
     assert combined(here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == ["own"]
     assert combined(here=[complete("own")], there=[edit(node="nas")])[1] == ["own"]
-    to_nas = [edit(deliver_to="nas")]
-    assert combined(common=to_nas, here=[complete("own")], there=[*TAKEN_OVER, complete("theirs")])[1] == []
+    theirs = [*TAKEN_OVER, complete("theirs")]
+    assert combined(common=[edit(deliver_to="nas")], here=[complete("own")], there=theirs)[1] == []
+    assert combined(common=[edit(deliver_to="nas")], here=[complete("own"), c.Cancel(T)], there=theirs)[1] == ["own"]
+    for staying in (edit(deliver_to="all"), edit(deliver_to="nas", copies=2)):
+        assert combined(common=[staying], here=[complete("own")], there=theirs)[1] == ["own"]
+
+
+def test_new_target_counts_even_if_it_is_too_late_for_other_edits() -> None:
+    here = [edit(priority=Priority.HIGH, deliver_to="nas")]
+    task, _ = combined(common=[edit(deliver_to="laptop")], here=here, there=[*TAKEN_OVER, complete("theirs")])
+    assert task.spec == replace(SPEC, deliver_to="nas")
 
 
 def test_finished_files_complete_a_task_that_has_failed_in_the_cluster_with_their_edits() -> None:
