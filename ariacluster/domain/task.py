@@ -332,7 +332,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     handed_over: int = 0
     """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
     kept_manifests: tuple[str, ...] = ()
-    """Downloads that a standalone node has finished. Its user knows their files, so these stay even if another attempt wins."""
+    """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
     created_at: int
     updated_at: int
 

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ariacluster.domain.member import Member
-from ariacluster.domain.task import CopyJob, Result, Task, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import Copy, CopyJob, Result, Task, TaskState, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.commands import (
@@ -41,7 +41,7 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     Withdraw,
 )
-from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash
+from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash, without_files
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
@@ -189,17 +189,25 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
 
 def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
-    known = cluster.tasks[own.id]
-    if (result := _new_result(change)) and not _is_leaving(own, cluster):
-        known = replace(known, kept_manifests=(*known.kept_manifests, result.manifest))
-    if known.state is CANCELED and change.base.state is not CANCELED:
-        return known
-    state, known = ClusterState(), _with_progress(change.base, own, known, me)
-    state.members, state.settings = cluster.members, cluster.settings
-    state.put(known)
-    commands = tuple(_local_commands(change, own, known, me))
-    apply(state, Proposal(id="merge", at=max(own.updated_at, known.updated_at), node=me, commands=commands))
-    return state.tasks[own.id]
+    task = cluster.tasks[own.id]
+    if task.state is not CANCELED or change.base.state is CANCELED:
+        state = ClusterState()
+        state.members, state.settings = cluster.members, cluster.settings
+        state.put(task := _with_progress(change.base, own, cluster, me))
+        commands = tuple(_local_commands(change, own, task, me))
+        apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
+        task = state.tasks[own.id]
+    if (result := _new_result(change)) is None:
+        return task
+    if result == task.result:
+        return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
+    return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
+
+
+def _as_last_checked(copy: Copy, own: Task) -> Copy:
+    """Return the copy with the damage that this node has found, because a user may have taken its files away."""
+    found = own.copy_in(copy.folder)
+    return replace(copy, state=found.state, damage=found.damage) if found and found.original else copy
 
 
 def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Iterator[Command]:
@@ -236,14 +244,19 @@ def _holders(task: Task) -> set[str]:
 
 
 def _new_result(change: LocalChange) -> Result | None:
-    return change.task.result if change.task and change.task.result != change.base.result else None
+    """Return what the node has downloaded alone, unless it has lost the files before the task was completed."""
+    own = change.task
+    if own is None or own.result == change.base.result:
+        return None
+    return own.result if own.state is TaskState.COMPLETED or _holders(own) else None
 
 
-def _with_progress(base: Task, own: Task, known: Task, me: str) -> Task:
+def _with_progress(base: Task, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
+    known = cluster.tasks[own.id]
     if known.result is not None and known.result == base.result != own.result and _holders(known) <= _holders(base):
         # Its files were lost, and the user has asked for them again.
-        known = replace(known, state=TaskState.PENDING, result=None, copies=(), delivery_due=False, validator="")
+        known = replace(without_files(cluster, known), state=TaskState.PENDING)
     if known.result is not None:
         return known
     runs_elsewhere = known.assigned_to not in (None, me)

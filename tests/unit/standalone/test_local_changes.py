@@ -72,8 +72,7 @@ def combined(*, here: Sequence[Step], there: Sequence[Step], common: Sequence[St
     play(table.state, here, table)
     play(cluster, there)
     apply(cluster, proposal(*hand_over_commands(table.changes.values(), cluster, "laptop")))
-    task = cluster.tasks[T]
-    return task, [one for one in task.kept_manifests if task.result is None or task.result.manifest != one]
+    return cluster.tasks[T], list(cluster.tasks[T].kept_manifests)
 
 
 TAKEN_OVER = [c.Release(T, 1, ""), assign("nas"), c.Start(T, 2)]
@@ -181,6 +180,23 @@ def test_retry_of_lost_files_keeps_a_copy_that_has_arrived_meanwhile() -> None:
     here = [report("laptop", CopyState.DAMAGED), c.Retry(T)]
     task, _ = combined(common=common, here=here, there=[report("nas", CopyState.STORED, arrived=True)])
     assert (task.state, task.copies[0].folder) == (TaskState.COMPLETED, "nas")
+
+
+def test_finished_files_that_are_gone_are_not_listed_as_stored() -> None:
+    task, _ = combined(here=[complete("lost"), report("laptop", CopyState.DAMAGED)], there=[c.Pause(T)])
+    assert (task.state, [copy.state for copy in task.copies]) == (TaskState.COMPLETED, [CopyState.DAMAGED])
+
+
+def test_files_that_are_gone_before_their_delivery_complete_nothing() -> None:
+    here = [complete("lost"), report("laptop", CopyState.DAMAGED)]
+    task, _ = combined(common=[edit(deliver_to="nas")], here=here, there=[c.Pause(T), edit(deliver_to="laptop")])
+    assert (task.state, task.result) == (TaskState.PAUSED, None)
+
+
+def test_second_download_keeps_a_copy_that_was_asked_for_meanwhile() -> None:
+    here: list[Step] = [report("laptop", CopyState.DAMAGED), c.Retry(T), assign("laptop"), complete("again")]
+    task, _ = combined(common=[complete("lost")], here=here, there=[c.WantCopy(T, "nas", CopyJob.USER)])
+    assert [(copy.folder, copy.job) for copy in task.copies] == [("laptop", CopyJob.NONE), ("nas", CopyJob.USER)]
 
 
 def test_second_download_replaces_the_lost_files() -> None:
