@@ -18,6 +18,7 @@ from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 from ariacluster_node.raft.transport.sockets import Sockets
+from ariacluster_node.system.peer_address_check import PeerAddresses
 
 SECRET = bytes(range(32))
 
@@ -32,7 +33,7 @@ async def until(condition: Callable[[], bool], *, within: float = 10.0) -> None:
 class Node:
     """Connections that are ticked as in production: after each event and every 20 ms."""
 
-    def __init__(self, name: str, address: str = "127.0.0.1", port: int = 0) -> None:
+    def __init__(self, name: str, address: str = "127.0.0.1", port: int = 0, invited: str = "") -> None:
         self.name = name
         self.sock = socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET)
         self.port = self.sock.getsockname()[1]
@@ -40,7 +41,7 @@ class Node:
         self.got: list[tuple[str, Message]] = []
         self.ups = self.downs = 0
         self.on_message: Callable[[str, Message], None] = lambda peer, message: None
-        self.sockets = Sockets(lambda: self.links.tick())
+        self.sockets = Sockets(lambda: self.links.tick(), peers=PeerAddresses(invited=invited.split()))
         self.links = PeerConnections(
             name,
             secret=SECRET,
@@ -179,7 +180,7 @@ async def test_peer_may_start_later(start: Start) -> None:
 
 
 @pytest.mark.parametrize(
-    "address", ["", "no-port", "127.0.0.1:", "127.0.0.1:x", "127.0.0.1:99999", ":1", "x" * 300 + ":1", "127.0.0.1:-1"]
+    "address", ["", "no-port", "127.0.0.1:", "127.0.0.1:x", "127.0.0.1:{over}", ":1", "x" * 300 + ":1", "127.0.0.1:-1"]
 )
 async def test_invalid_address_fails(start: Start, address: str) -> None:
     a = await start("a")
@@ -196,13 +197,14 @@ async def test_invalid_address_fails(start: Start, address: str) -> None:
 
         def lost(self) -> None: ...
 
-    a.sockets.dial(address, Dialing())
+    a.sockets.dial(address.format(over=65_536 + a.port), Dialing())  # the resolver would cut that port to 16 bits
     assert not failed  # the callback is not called synchronously
     await until(lambda: failed == [True])
 
 
 async def test_host_name_is_resolved(start: Start) -> None:
-    a, b = await start("a"), await start("b")
+    b = await start("b")
+    a = await start("a", invited=f"localhost:{b.port}")
     a.links.set_address("b", f"localhost:{b.port}")
     a.links.want({"b"})
     await until(lambda: a.links.connected == {"b"} and b.links.connected == {"a"})

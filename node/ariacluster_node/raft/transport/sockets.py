@@ -40,8 +40,8 @@ class Sockets:
         self, on_work: Callable[[], None], admission: Admission | None = None, peers: PeerAddresses | None = None
     ) -> None:
         """`on_work` is called after each event of a connection. `admission`: addresses that may connect. `peers`: those that
-        may be dialed; None for all."""
-        self._peers = peers
+        may be dialed."""
+        self._peers = peers or PeerAddresses()
         self.on_work = on_work
         self._admission = admission or Admission()
         self._acceptor: Acceptor
@@ -129,7 +129,7 @@ class Sockets:
 
     async def _reach(self, address: str) -> socket.socket:
         """Connect to the first address that responds. Raises `OSError`, or `ValueError` for an invalid address."""
-        host, port = await self._peers.check(address) if self._peers else _split(address)
+        host, port = await self._peers.check(address)
         found = await self._loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         failure: OSError = OSError(f"{host} has no address")
         for family, kind, protocol, _, target in found:
@@ -233,14 +233,6 @@ def _tune(sock: socket.socket) -> None:
         if hasattr(socket, name):  # depends on the platform
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
-def _split(address: str) -> tuple[str, int]:
-    """Return host and port. Raises `ValueError`."""
-    host, colon, port = address.rpartition(":")
-    if not colon or not host:
-        raise ValueError(f"{address} is not host:port")
-    return host.removeprefix("[").removesuffix("]"), int(port)
 
 
 def _host(peer: tuple[Any, ...]) -> str:
