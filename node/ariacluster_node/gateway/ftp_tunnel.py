@@ -20,8 +20,11 @@ from ariacluster_node.state import retry
 
 CONNECTED = b"HTTP/1.1 200 Connection Established\r\n\r\n"
 
-GREETING_DELAY_S = 0.1
-"""An FTP server speaks first. aria2 loses its greeting if it reads it together with the gateway's response."""
+_PADDED_CONNECTED = (CONNECTED[:-2] + b"Padding: %b\r\n" % (b"." * 8160) + b"Padding: ").ljust(
+    16_380, b"."
+) + b"\r\n\r\n"
+"""aria2 reads 16 KiB at a time, and drops the bytes that follow a proxy's response. FTP and SSH servers speak first, so their
+greeting would be lost unless the response fills one read exactly. aria2 accepts 8 KiB in each header."""
 
 _BLOCK_BYTES = 256 * 1024
 
@@ -48,8 +51,7 @@ async def run_tunnel(
         download.ftp_errors[address] = error
         raise
     try:
-        writer.write(CONNECTED)
-        await asyncio.sleep(0 if transfer else GREETING_DELAY_S)
+        writer.write(_PADDED_CONNECTED)
         if address in download.ftp_servers:
             await _ControlConnection(download, target, route, server_reader, server_writer).relay(reader, writer)
         else:

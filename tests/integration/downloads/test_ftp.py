@@ -16,6 +16,8 @@ from tests.support import nodes
 from tests.support.nodes import Cluster
 from tests.support.processes import until
 from tests.support.servers import ftp
+from tests.support.servers.proxies import Proxy
+from tests.support.servers.scripted import listening
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.asyncio(loop_scope="module")]
 
@@ -53,6 +55,21 @@ async def test_failed_transfer_of_unknown_size_is_not_completed(cluster: Cluster
         server.replies |= {"SIZE": "502 Unknown", "MDTM": "502 Unknown"}
         server.replacement = OLD
         assert await has_content(cluster, await add(cluster, url=server.url), OLD)
+
+
+async def test_aria2_that_reads_late_gets_the_greeting(cluster: Cluster) -> None:
+    """On a busy machine, the tunnel's response and the server's greeting both wait for aria2."""
+    node = cluster.nodes[0]
+
+    async def connect_while_aria2_is_stopped(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        aria2 = await node.aria2c()
+        aria2.suspend()
+        asyncio.get_running_loop().call_later(0.5, aria2.resume)
+        await Proxy(login="").serve(reader, writer)
+
+    async with ftp.scripted(OLD) as server, listening(connect_while_aria2_is_stopped) as proxy:
+        task_id = await add(cluster, url=server.url, node=node.name, options={"all-proxy": f"socks5://{proxy}"})
+        assert await has_content(cluster, task_id, OLD)
 
 
 async def test_server_with_only_ipv6_is_used(cluster: Cluster, tmp_path: Path) -> None:
