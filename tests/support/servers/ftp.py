@@ -19,6 +19,8 @@ LOGIN = "ada:right"
 
 _SENT = re.compile(r"RETR (?P<path>.+) completed=(?P<completed>[01]) bytes=(?P<bytes>\d+) ")
 
+# Delay the 226 (done) reply. If aria2c reads it together with the 125 (starting), it misses it and waits for its 60 s
+# timeout. Without the delay, that happened to every third small file.
 _SERVER = """
 import sys
 from pyftpdlib.authorizers import DummyAuthorizer
@@ -28,6 +30,12 @@ from pyftpdlib.servers import FTPServer
 
 class Handler(FTPHandler):
     authorizer = DummyAuthorizer()
+
+    def respond(self, resp, *args, **kwargs):
+        answer = super().respond
+        if not resp.startswith("226"):
+            return answer(resp, *args, **kwargs)
+        self.ioloop.call_later(0.3, lambda: None if self._closed else answer(resp, *args, **kwargs))
 
 host, port, folder = sys.argv[1:]
 Handler.authorizer.add_anonymous(folder)
