@@ -89,6 +89,12 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """When its machine was started (ms since the epoch)."""
     suspended: bool = False
     """Whether it gave up its vote because its machine went to sleep."""
+    certificate: bytes = b""
+    """Its TLS certificate (DER), which never changes."""
+    joining: bool = False
+    """Whether it was admitted, but has not registered yet."""
+    removing: bool = False
+    """Whether it has to hand over its vote, because it is about to be removed."""
 
     @property
     def sleeps(self) -> bool:
@@ -126,4 +132,5 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
             folder_away=known.folder_away,
             drain_until=known.drain_until,
             limits=known.limits,
+            removing=known.removing,
         )

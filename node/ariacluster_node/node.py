@@ -50,6 +50,7 @@ from ariacluster_node.system.machine import (
 )
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.system.systemd import SystemdNotifier
 from ariacluster_node.wiring import Adapters, Wiring
 
@@ -109,7 +110,8 @@ class Node:
         self._data_folder = DataFolder(settings.data_folder)
         await self._data_folder.lock()
         self._cleanup.push_async_callback(self._data_folder.unlock)
-        self._node_id = await self._data_folder.identity()
+        self._peer_tls = PeerTls(await self._data_folder.identity())
+        self._node_id = self._peer_tls.identity.node_id
         self._name = settings.name or host_name()
         logs.bind(on=self._name, on_id=self._node_id)
         log.info(
@@ -207,6 +209,7 @@ class Node:
         address = local_address(settings.bind) if settings.bind in ANY_ADDRESS else self._bound_to
         return Member(
             id=self._node_id,
+            certificate=self._peer_tls.identity.certificate,
             name=self._name,
             address=address,
             port=settings.port,
@@ -236,6 +239,7 @@ class Node:
             data_folder=self._data_folder,
             peer_client=self._peer_client,
             peer_addresses=self._peer_addresses,
+            peer_tls=self._peer_tls,
             discovery=discovery if settings.mdns else None,
             origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),

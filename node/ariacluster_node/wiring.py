@@ -65,6 +65,7 @@ from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import Machine
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.live_details import LiveDetails
@@ -99,6 +100,7 @@ class Adapters:
     data_folder: DataFolder
     peer_client: PeerClient
     peer_addresses: PeerAddresses
+    peer_tls: PeerTls
     discovery: Discovery | None
     origin_probe: OriginProbe
     notification_sender: NotificationSender
@@ -203,6 +205,7 @@ class Wiring:
             replica,
             self.discovered,
             adapters.data_folder,
+            adapters.peer_tls,
             current_address=adapters.current_address,
             current_kind=adapters.current_kind,
             invited=bool(settings.join),

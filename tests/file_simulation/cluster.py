@@ -26,6 +26,7 @@ from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import keep_running
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
@@ -33,7 +34,7 @@ from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.peer_client import FakePeerClient
-from tests.support.fakes.site import WELCOME
+from tests.support.fakes.site import WELCOME, identity_of
 
 from .disks import CHECK_S, Disks, Folder
 from .loop import EPOCH_S, Process
@@ -132,6 +133,7 @@ class Node(Wiring):
             stored_files=self.storage.files,
             data_folder=DataFolder(machine.data),
             peer_client=self.peers,
+            peer_tls=PeerTls(identity_of("unused")),
             peer_addresses=PeerAddresses(),
             discovery=None,
             origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),

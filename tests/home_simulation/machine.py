@@ -23,6 +23,7 @@ from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file
@@ -30,7 +31,7 @@ from tests.support.fakes.downloader import FakeDownloader
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
-from tests.support.fakes.site import WELCOME
+from tests.support.fakes.site import WELCOME, identity_of
 from tests.support.raft.power import Killed, PowerDisk
 
 from .loop import SleepingProcess
@@ -137,6 +138,7 @@ class HomeNode(Node):
         self.downloader = _Downloader(self)
         self._node_id, self._admission, self._peer_addresses = machine.id, cast(Any, None), PeerAddresses()
         self._consensus_socket = cast(Any, SimpleNamespace(fileno=lambda: 0, getsockname=lambda: ("", 8001)))
+        self._peer_tls = PeerTls(identity_of(machine.id))
         self._data_folder = DataFolder(data)
         self._storage = LocalDownloadStorage(downloads, machine.id, data, machine.name)
         self._storage._folder.problem()  # which finds the marker
@@ -147,6 +149,7 @@ class HomeNode(Node):
             stored_files=self._storage.files,
             data_folder=self._data_folder,
             peer_client=self.peers,
+            peer_tls=self._peer_tls,
             peer_addresses=self._peer_addresses,
             discovery=None,
             origin_probe=FakeOriginProbe(),

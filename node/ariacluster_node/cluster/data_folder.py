@@ -1,4 +1,4 @@
-"""The files in the node's data folder: its id, cluster, home networks, permitted links, and state to import after a merge.
+"""The files in the node's data folder: its identity, cluster, home networks, permitted links, and state of a merge.
 
 `membership.json` names the current cluster. Logs and pending imports of other clusters are leftovers and are removed.
 """
@@ -16,10 +16,11 @@ import msgspec
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.peer_tls import Identity, create_identity
 
 _PRIVATE_FILE = 0o600
 _PRIVATE_FOLDER = 0o700
-_FORMAT = 3
+_FORMAT = 4
 """Version of the data folder's format."""
 
 _LOG_FILES = "log-" + "[0-9]" * 12
@@ -45,9 +46,9 @@ class _Versioned(msgspec.Struct, frozen=True):
     v: int
 
 
-class _Identity(msgspec.Struct, frozen=True, kw_only=True):
-    v: int = 1
-    node_id: str
+class _SavedIdentity(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = _FORMAT
+    identity: Identity
 
 
 class _SavedMembership(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,8 +96,8 @@ class DataFolder:
             lock, self._lock = self._lock, None
             await asyncio.to_thread(os.close, lock)
 
-    async def identity(self) -> str:
-        """Return the node's permanent id, 16 hex digits. The first call creates it."""
+    async def identity(self) -> Identity:
+        """Return the node's permanent id (16 hex digits), key and certificate. The first call creates them."""
         return await asyncio.to_thread(self._identity)
 
     async def membership(self) -> Membership | None:
@@ -192,14 +193,16 @@ class DataFolder:
             raise StartFailed(f"The data folder {self.path} cannot be locked: {error.strerror or error}.") from error
         self._lock = lock
 
-    def _identity(self) -> str:
-        known = self._load("identity.json", _Identity)
-        if known is None:
-            known = _Identity(node_id=secrets.token_hex(8))
-            self._save("identity.json", known)
-        elif len(known.node_id) != 16 or not set(known.node_id) <= set("0123456789abcdef"):
-            raise _damaged(self.path / "identity.json", "no node id of 16 hex digits")
-        return known.node_id
+    def _identity(self) -> Identity:
+        saved = self._load("identity.json", _SavedIdentity)
+        if saved is None:
+            saved = _SavedIdentity(identity=create_identity(secrets.token_hex(8)))
+            self._save("identity.json", saved)
+        try:
+            saved.identity.load_key()
+        except ValueError as error:
+            raise _damaged(self.path / "identity.json", "id, key and certificate don't match") from error
+        return saved.identity
 
     def _record_log(self, cluster_id: str) -> None:
         if self._load("log.json", _LogMarker) != (marker := _LogMarker(cluster_id=cluster_id)):
@@ -269,7 +272,7 @@ class DataFolder:
             version = msgspec.json.decode(data, type=_Versioned).v
             if version > _FORMAT:
                 raise StartFailed(f"{path} was written by a newer Aria Cluster (format {version}); run that one.")
-            if version < _FORMAT and type is not _Identity:
+            if version < _FORMAT:
                 raise StartFailed(
                     f"{path} was written by an older Aria Cluster (format {version}), whose log this one does not read. "
                     "Start with an empty data folder, or let that version finish its downloads first."

@@ -17,8 +17,10 @@ from ariacluster_node.raft.interface import ConsensusStatus
 from ariacluster_node.state.commands import Register
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
+from ariacluster_node.system.access import Access
 from ariacluster_node.system.concurrency import WakeEvent, until_next
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 
@@ -47,6 +49,7 @@ class LocalNode:
         replica: Replica,
         discovered: DiscoveredNodes,
         data_folder: DataFolder,
+        peer_tls: PeerTls,
         *,
         current_address: Callable[[], Awaitable[str]] | None = None,
         current_kind: Callable[[], MachineKind] | None = None,
@@ -74,6 +77,12 @@ class LocalNode:
         self._last_leader: str | None = None
         self._unsaved_reason = ""
         self._wake = WakeEvent()
+        self.peer_tls = peer_tls
+        self.access = membership.access if membership else Access()
+        """The members and the lock that this node enforces: the newest that it has seen. The state won't do, because it
+        passes through older ones while the log is replayed."""
+        self._access_watchers: list[Callable[[], None]] = []
+        peer_tls.trust(self.access.certificates)
         replica.watch(self._on_applied)
 
     @property
@@ -86,12 +95,28 @@ class LocalNode:
         async with self._save_lock:
             await self._data_folder.save_membership(membership)
             self.membership = membership
+            self._enforce(membership.access)
+
+    def watch_access(self, callback: Callable[[], None]) -> None:
+        """Call `callback` after every change of `access`."""
+        self._access_watchers.append(callback)
+
+    async def save_access(self) -> None:
+        """Return once `access` is on the disk. Raises `StartFailed` if it can't be written."""
+        await self._update_membership()
+
+    def _enforce(self, access: Access) -> None:
+        self.access = access
+        self.peer_tls.trust(access.certificates)
+        self._wake()
+        for watcher in self._access_watchers:
+            watcher()
 
     async def _update_membership(self, **changes: Any) -> None:
-        """Change and save the membership."""
+        """Change the membership, and save it with the current `access`."""
         async with self._save_lock:
             assert self.membership is not None
-            changed = msgspec.structs.replace(self.membership, **changes)
+            changed = msgspec.structs.replace(self.membership, access=self.access, **changes)
             if changed != self.membership:
                 await self._data_folder.save_membership(changed)
                 self.membership = changed
@@ -272,6 +297,10 @@ class LocalNode:
             group.create_task(self._keep_registered())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
+        state = self._replica.committed
+        if state.access_version > self.access.version:
+            certificates = {member.id: member.certificate for member in state.members.values()}
+            self._enforce(Access(state.access_version, certificates, state.lock))
         if applied is None or applied.members_changed:
             self._wake()
             self._record_changed()
@@ -284,7 +313,7 @@ class LocalNode:
                 self._connect_peers()
                 if status.ready:
                     self._log_if_removed()
-                    await self._save_addresses()
+                await self._save_changes(self._current_addresses() if status.ready else {})
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
 
@@ -321,10 +350,11 @@ class LocalNode:
             log.warning("node was removed from the cluster", hint="stop it; it joins again if you restart it")
         self._was_removed = removed
 
-    async def _save_addresses(self) -> None:
+    def _current_addresses(self) -> dict[str, Any]:
+        """Return the fields of the membership that follow from the members."""
         members = self._replica.state.members
         if self.membership is None or self.member.id not in members:
-            return
+            return {}
         peers = {member.id: member.raft_address for member in members.values()}
         peers |= {node: where for node, where in self._replica.consensus.addresses().items() if node in members}
         peers[self.member.id] = self.member.raft_address
@@ -337,10 +367,13 @@ class LocalNode:
         }
         if len(members) > 1:
             changes["single_node"] = False
+        return changes
+
+    async def _save_changes(self, changes: dict[str, Any]) -> None:
         try:
             await self._update_membership(**changes)
         except StartFailed as error:
-            # Addresses are only needed at the next start, and the saved ones may still work then.
+            # The file is only needed at the next start, and the next check tries again.
             if self._unsaved_reason != error.detail:
                 self._unsaved_reason = error.detail
                 log.warning("peer addresses not saved", reason=error.detail)

@@ -156,7 +156,7 @@ async def inspect_data(path: Path) -> DataFolderInfo:
     try:
         lock = await asyncio.to_thread(_inspect_lock, path / "node.lock")
         if await asyncio.to_thread((path / "identity.json").exists):  # identity() would create the file
-            node_id = await data_folder.identity()
+            node_id = (await data_folder.identity()).node_id
         membership = await data_folder.membership()
         await data_folder.check_log(membership)
     except StartFailed as error:

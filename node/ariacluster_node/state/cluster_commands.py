@@ -15,6 +15,7 @@ from ariacluster.messages import message
 from ariacluster_node.state import deadline_correction, merge_rules
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
+    Admit,
     Drain,
     ImportCluster,
     ImportHistory,
@@ -22,6 +23,7 @@ from ariacluster_node.state.commands import (
     ImportRemovals,
     ImportTask,
     ImportUsage,
+    Invite,
     MarkLost,
     MarkNotified,
     MergeInto,
@@ -35,22 +37,82 @@ from ariacluster_node.state.commands import (
     ReleaseVote,
     RewindDeadlines,
     SetFolder,
+    SetLock,
     SetNodeLimits,
+    SetRemoving,
     Undrain,
     Unregister,
     UpdateSettings,
 )
 from ariacluster_node.state.traffic_usage import add_usage, merge_usage
+from ariacluster_node.system.access import Invitation
+
+MAX_INVITATIONS = 100
+"""Invitations that are kept. Used and expired ones stay, so that a node can say why it refuses them."""
+
+_ACCESS_CHANGED = Refusal("conflict", "refused.access_changed")
+_LOCKED = Refusal("forbidden", "join.locked")
+
+
+def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
+    if command.expected_version != state.access_version:
+        return _ACCESS_CHANGED
+    if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
+        state.invitations = {}
+    state.lock = command.lock
+    state.access_version += 1
+    return None
+
+
+def _invite(state: ClusterState, command: Invite, _at: int) -> Outcome:
+    invitations = [*state.invitations.items(), (command.key, Invitation(command.expires_at))]
+    state.invitations = dict(invitations[-MAX_INVITATIONS:])
+    return None
+
+
+def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
+    """Return why `Admit` would be refused at this time, if it would."""
+    if command.invitation:
+        if (invitation := state.invitations.get(command.invitation)) is None:
+            return Refusal("forbidden", "join.wrong_code")
+        if invitation.used or at >= invitation.expires_at:
+            return Refusal("forbidden", "join.used_code" if invitation.used else "join.expired_code")
+    elif state.lock and not command.knows_secret:
+        return _LOCKED
+    return _duplicate_id(command.member.id) if command.member.id in state.members else None
+
+
+def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
+    if refusal := check_admission(state, command, at):
+        return refusal
+    if key := command.invitation:
+        state.invitations = state.invitations | {key: msgspec.structs.replace(state.invitations[key], used=True)}
+    # It must not vote before it has a log, which it reports by registering.
+    state.put_member(msgspec.structs.replace(command.member, joined_at=at, joining=True, vote_released=True))
+    state.note(Kind.NODE_JOINED, command.member.id)
+    return None
+
+
+def _duplicate_id(node: str) -> Refusal:
+    return Refusal("conflict", message("join.duplicate_id", id=node))
+
+
+def _set_removing(state: ClusterState, command: SetRemoving, _at: int) -> Outcome:
+    return _update_member(state, command.node, None, removing=command.removing)
 
 
 def _register(state: ClusterState, command: Register, at: int) -> Outcome:
     known = state.members.get(command.member.id)
+    if known is None and state.lock:
+        return _LOCKED
+    if known is not None and known.certificate != command.member.certificate:
+        return _duplicate_id(known.id)
     state.put_member(
         command.member.registered(known) if known else msgspec.structs.replace(command.member, joined_at=at)
     )
     if known is None:
         state.note(Kind.NODE_JOINED, command.member.id)
-    elif known.vote_released and not command.member.vote_released and not known.lost_since:
+    elif known.vote_released and not (command.member.vote_released or known.lost_since or known.joining):
         state.note(Kind.NODE_BACK, command.member.id)
     return None
 
@@ -156,6 +218,8 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
 def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
     if known is None:
+        if state.lock and command.source in state.merged_clusters:
+            return _LOCKED  # a node that comes late may not know that this member was removed
         state.put_member(msgspec.structs.replace(member, joined_at=at))
     elif command.source not in state.merged_clusters and (known.limits, known.drain_until) == (NodeLimits(), None):
         state.put_member(msgspec.structs.replace(known, limits=member.limits, drain_until=member.drain_until))
@@ -225,12 +289,18 @@ def _record_merge(state: ClusterState, command: RecordMerge, _at: int) -> Outcom
 
 
 def _merge_into(state: ClusterState, command: MergeInto, _at: int) -> Outcome:
+    if command.expected_version not in (None, state.access_version):
+        return _ACCESS_CHANGED
     state.successor = command.membership
     state.note(Kind.CLUSTER_MERGED, detail=command.membership.cluster_id)
     return None
 
 
 HANDLERS: dict[type, Callable[[ClusterState, Any, int], Outcome]] = {
+    SetLock: _set_lock,
+    Invite: _invite,
+    Admit: _admit,
+    SetRemoving: _set_removing,
     Register: _register,
     Unregister: _unregister,
     MarkLost: _mark_lost,

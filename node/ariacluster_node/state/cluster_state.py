@@ -24,6 +24,7 @@ from ariacluster_node.state.duplicates import identities
 from ariacluster_node.state.history import History, Note
 from ariacluster_node.state.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
+from ariacluster_node.system.access import Invitation, Lock
 from ariacluster_node.system.node_info import Membership
 
 MAX_REMOVED_IDS = 65_536
@@ -42,7 +43,7 @@ INACTIVE = frozenset({TaskState.FAILED, TaskState.CANCELED})
 
 VALUES = (
     "members", "settings", "holds", "outages", "next_seq", "latest_submit_at", "merged_clusters", "successor",
-    "term", "history", "usage", "notified", "latest_at", "members_changed"
+    "term", "history", "usage", "notified", "latest_at", "members_changed", "lock", "access_version", "invitations"
 )  # fmt: skip
 """Fields that commands change, besides tasks, removed ids and events. `undo` restores them."""
 
@@ -71,6 +72,12 @@ class ClusterState:
     def __init__(self) -> None:
         self.tasks: dict[str, Task] = {}
         self.members: dict[str, Member] = {}
+        self.lock: Lock | None = None
+        """Requests are checked against `LocalNode.access` instead, because a state may be outdated."""
+        self.access_version = 0
+        """See `system.access.Access`."""
+        self.invitations: dict[bytes, Invitation] = {}
+        """The latest invitations by their `join_key`, the oldest first."""
         self.settings = ClusterSettings()
         self.holds: dict[str, Hold] = {}
         """Origins on hold because they asked for fewer requests, by `host:port`."""
@@ -265,11 +272,13 @@ class ClusterState:
     def put_member(self, member: Member) -> None:
         """Add or replace a member, if anything changed."""
         if self.members.get(member.id) != member:
+            self.access_version += member.id not in self.members
             self.members = self.members | {member.id: member}
             self.members_changed = True
 
     def drop_member(self, node: str) -> None:
         self.members = {member_id: member for member_id, member in self.members.items() if member_id != node}
+        self.access_version += 1
         self.members_changed = True
 
     def note(self, kind: Kind, node: str = "", detail: str = "", age_ms: int = 0, task: Task | None = None) -> None:

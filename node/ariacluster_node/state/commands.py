@@ -15,6 +15,7 @@ from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Document, FailureKind, Result, Task, TaskSpec
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.history import Entry
+from ariacluster_node.system.access import Lock
 from ariacluster_node.system.node_info import Membership
 
 
@@ -344,8 +345,39 @@ class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
     task: str
 
 
+class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
+    """Replace the lock; None opens the cluster. Refused unless the state's `access_version` is `expected_version`, so that no
+    concurrent change is lost and no member slips in. A new password ends all invitations."""
+
+    lock: Lock | None
+    expected_version: int
+
+
+class Invite(msgspec.Struct, frozen=True, tag="invite"):
+    """Add an invitation with this `join_key`, until `expires_at` (ms since the epoch)."""
+
+    key: bytes
+    expires_at: int
+
+
+class Admit(msgspec.Struct, frozen=True, tag="admit"):
+    """Add a member that has asked to join, so that the others accept its certificate. A locked cluster requires the key of
+    an `invitation`, which is used up, or that the node `knows_secret`."""
+
+    member: Member
+    invitation: bytes = b""
+    knows_secret: bool = False
+
+
+class SetRemoving(msgspec.Struct, frozen=True, tag="set_removing"):
+    """Prepare the removal of a member, or call it off; see `Member.removing`."""
+
+    node: str
+    removing: bool
+
+
 class Register(msgspec.Struct, frozen=True, tag="register"):
-    """Add a member or update what changed about it."""
+    """Update what changed about a member. An open cluster also adds it if it is unknown."""
 
     member: Member
 
@@ -472,9 +504,10 @@ class RecordMerge(msgspec.Struct, frozen=True, tag="record_merge"):
 
 class MergeInto(msgspec.Struct, frozen=True, tag="merge_into"):
     """Merge this cluster into another one. This is the last command of the log: later ones are refused, so that every
-    member exports the same state."""
+    member exports the same state. `expected_version`: see `SetLock`; None matches any."""
 
     membership: Membership
+    expected_version: int | None = None
 
 
 class MarkLost(msgspec.Struct, frozen=True, tag="mark_lost"):
@@ -531,6 +564,9 @@ MemberCommand = (
 )  # fmt: skip
 """Commands about the members."""
 
+AccessCommand = SetLock | Invite | Admit | SetRemoving
+"""Commands about who may use the cluster."""
+
 MergeCommand = ImportCluster | ImportHistory | ImportUsage | ImportTask | ImportRemovals | RecordMerge | MergeInto
 """Commands that merge clusters."""
 
@@ -539,7 +575,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | RevokeLinks | UpdateSettings
-    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines
+    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand
 )  # fmt: skip
 
 COMMAND_VERSION = 1

@@ -20,6 +20,7 @@ from ariacluster_node.state.cluster_state import ClusterState, check_indexable
 from ariacluster_node.state.commands import Outcome
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.origin_servers import Hold, Outage
+from ariacluster_node.system.access import Invitation, Lock
 from ariacluster_node.system.node_info import Membership
 
 SCHEMA = 8
@@ -54,6 +55,9 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, tag="head"):
     notified: dict[str, int] = {}
     days: int = 0
     latest_at: int = 0
+    lock: Lock | None = None
+    access_version: int = 0
+    invitations: dict[bytes, Invitation] = {}
 
 
 class TasksPart(msgspec.Struct, frozen=True, tag="tasks"):
@@ -101,6 +105,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     notified: dict[str, int]
     usage: dict[str, DayUsage]
     latest_at: int
+    lock: Lock | None
+    access_version: int
+    invitations: dict[bytes, Invitation]
 
 
 class TaskIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,6 +146,9 @@ def take(state: ClusterState) -> Snapshot:
         notified=state.notified,
         usage=state.usage,
         latest_at=state.latest_at,
+        lock=state.lock,
+        access_version=state.access_version,
+        invitations=state.invitations,
     )
 
 
@@ -164,6 +174,9 @@ def parts(snapshot: Snapshot) -> Iterator[Part]:
         notified=snapshot.notified,
         days=len(snapshot.usage),
         latest_at=snapshot.latest_at,
+        lock=snapshot.lock,
+        access_version=snapshot.access_version,
+        invitations=snapshot.invitations,
     )
     # Tasks enter the state in the order of their seq and change in place, so the dict has that order by itself.
     for tasks in _batches(snapshot.tasks.values()):
@@ -195,6 +208,9 @@ def restore(written: Iterable[Part]) -> ClusterState:
     state.holds = dict(head.holds)
     state.latest_submit_at = head.latest_submit_at
     state.latest_at = head.latest_at
+    state.lock = head.lock
+    state.access_version = head.access_version
+    state.invitations = head.invitations
     state.term = head.term
     state.history.seq = head.last_event
     state.successor = head.successor

@@ -5,6 +5,7 @@ import re
 import msgspec
 
 from ariacluster.domain.member import host_port
+from ariacluster_node.system.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
 """Cluster ids are part of folder and file names on the nodes."""
@@ -85,6 +86,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_at: int = 0
     single_node: bool = False
     recovered_from: str = ""
+    access: Access = msgspec.field(default_factory=Access)
     former: dict[str, str] = {}
     proof: str = ""
 

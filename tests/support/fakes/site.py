@@ -6,6 +6,7 @@ import shutil
 import tempfile
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from ariacluster_node.system.config import Settings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls, create_identity
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.clock import FakeClock
@@ -39,6 +41,9 @@ from tests.support.fakes.peer_client import FakePeerClient
 WELCOME = Membership(cluster_id="c" * 16, cluster_name="default", key="00" * 32, peers={})
 SPEC = TaskSpec(urls=("http://origin/file.bin",))
 ROOM = 10**12
+
+identity_of = cache(create_identity)
+"""Returns the same identity for a node id in all tests."""
 
 
 class RecordingDataFolder(DataFolder):
@@ -72,6 +77,7 @@ class SiteNode(Wiring):
     ) -> None:
         me = Member(
             id=node_id or name * 8,
+            certificate=identity_of(node_id or name * 8).certificate,
             name=name,
             address=name,
             port=8000,
@@ -103,6 +109,7 @@ class SiteNode(Wiring):
             stored_files=self.disk.files,
             data_folder=self.data_folder,
             peer_client=site.peers,
+            peer_tls=PeerTls(identity_of(me.id)),
             peer_addresses=PeerAddresses(),
             discovery=self.discovery,
             origin_probe=self.origin_probe,

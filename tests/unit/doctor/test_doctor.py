@@ -121,7 +121,7 @@ async def test_inspecting_a_data_folder_creates_nothing(tmp_path: Path) -> None:
 async def test_inspecting_a_locked_data_folder_keeps_the_lock(tmp_path: Path) -> None:
     state = DataFolder(tmp_path)
     await state.lock()
-    node_id = await state.identity()
+    node_id = (await state.identity()).node_id
     await state.save_membership(MEMBERSHIP)
     data = await this_machine.inspect_data(tmp_path)
     assert (data.lock, data.node_id, data.membership) == (Lock(os.getpid()), node_id, MEMBERSHIP)
