@@ -10,6 +10,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.protocol import routes
 
 URL_VARIABLE = "ARIACLUSTER_URL"
+TOKEN_VARIABLE = "ARIACLUSTER_TOKEN"
 LOCAL = f"http://127.0.0.1:{routes.DEFAULT_PORT}"
 
 
@@ -20,6 +21,11 @@ CONNECT_TIMEOUT_S = 1.0
 def locate(url_option: str | None, environ: Mapping[str, str]) -> str:
     """Return the base URL of the node, without a trailing slash. Raises `InvalidInput` for an invalid address."""
     return configured_url(url_option, environ) or local_url()
+
+
+def configured_token(environ: Mapping[str, str]) -> str:
+    """Return the token given by the environment, or an empty string."""
+    return environ.get(TOKEN_VARIABLE, "").strip()
 
 
 def local_url() -> str:

@@ -1,5 +1,6 @@
 """Client for the API of a node: one typed method per endpoint."""
 
+import copy
 import os
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -12,6 +13,19 @@ from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.protocol import routes
+from ariacluster.protocol.access import (
+    AccessChangeResource,
+    AccessResource,
+    LockPlanResource,
+    LockRequest,
+    LoginRequest,
+    NewTokenResource,
+    PasswordRequest,
+    Scope,
+    SessionResource,
+    TokenRequest,
+    TokenResource,
+)
 from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
@@ -81,13 +95,16 @@ class NodeClient:
         *,
         deadline: float = DEADLINE_S,
         client: str = "",
+        token: str = "",
         as_owner: bool = False,
         quota: RequestQuota = nullcontext,
     ) -> None:
-        """`client`: name shown in the history, e.g. `cli@laptop`. `as_owner`: new tasks are this user's own, so a node of
-        this user may download them from this machine. Never for a program that takes links from others."""
+        """`client`: name shown in the history, e.g. `cli@laptop`. `token`: a token or session for a locked cluster.
+
+        `as_owner`: a node of this user on this machine gets its owner token, so it needs no other, and may download new
+        tasks from this machine. Never for a program that takes links from others."""
         self.url = url
-        self._transport = Transport(url, deadline, client, as_owner=as_owner, quota=quota)
+        self._transport = Transport(url, deadline, client, token=token, as_owner=as_owner, quota=quota)
 
     async def __aenter__(self) -> Self:
         await self._transport.__aenter__()
@@ -115,6 +132,64 @@ class NodeClient:
     def switch_to(self, url: str) -> None:
         """Send further requests to another node of the cluster; see `node_urls`."""
         self.url = self._transport.url = url
+
+    @property
+    def token(self) -> str:
+        return self._transport.token
+
+    def with_token(self, token: str) -> Self:
+        """Return a client that sends this token instead; none if it is empty. Use it while this one is entered."""
+        other = copy.copy(self)
+        other._transport = copy.copy(self._transport)
+        other._transport.token = token
+        return other
+
+    # -- the lock
+
+    async def access(self) -> AccessResource:
+        """Return whether the cluster is locked, and the rights of this client. An invalid token is not an error."""
+        return await self._transport.read(routes.ACCESS, AccessResource)
+
+    async def login(self, password: str, *, visitor: str = "") -> SessionResource:
+        """Raises `Unauthorized`, `TooManyGuesses`, or `Conflict` if the cluster is open. `visitor`: see `LoginRequest`."""
+        body = LoginRequest(password=password, visitor=visitor)
+        return await self._transport.send("POST", routes.LOGIN, body, SessionResource)
+
+    async def lock_plan(self) -> LockPlanResource:
+        """Return the things to check before `lock`. Raises `Forbidden` without the owner token."""
+        return await self._transport.read(routes.CLUSTER_LOCK, LockPlanResource)
+
+    async def lock(self, password: str, confirm: str) -> AccessChangeResource:
+        """Lock the cluster, or renew its lock. `confirm` comes from `lock_plan`. Raises `Conflict` if that is outdated."""
+        body = LockRequest(password=password, confirm=confirm)
+        return await self._transport.send("POST", routes.CLUSTER_LOCK, body, AccessChangeResource, idempotent=False)
+
+    async def unlock(self) -> AccessChangeResource:
+        """Open the cluster, and delete its password and tokens."""
+        response = await self._transport.call("DELETE", routes.CLUSTER_LOCK, idempotent=False)
+        return self._transport.decode(response, AccessChangeResource)
+
+    async def change_password(
+        self, password: str, *, old_password: str | None, visitor: str = ""
+    ) -> AccessChangeResource:
+        """Set the password and end all logins. `old_password` is checked like a login; only the owner may pass None."""
+        body = PasswordRequest(password=password, old_password=old_password, visitor=visitor)
+        return await self._transport.send("PUT", routes.CLUSTER_PASSWORD, body, AccessChangeResource, idempotent=False)
+
+    async def tokens(self) -> list[TokenResource]:
+        return await self._transport.read(routes.TOKENS, list[TokenResource])
+
+    async def create_token(self, name: str, scope: Scope = "downloads") -> NewTokenResource:
+        """Raises `Conflict` if the name is taken or the cluster is open."""
+        body = TokenRequest(name=name, scope=scope)
+        return await self._transport.send("POST", routes.TOKENS, body, NewTokenResource, idempotent=False)
+
+    async def revoke_token(self, name: str) -> AccessChangeResource:
+        """Raises `NotFound`."""
+        path = fill_path(routes.TOKEN.replace("{name}", "{id}"), name)
+        return self._transport.decode(
+            await self._transport.call("DELETE", path, idempotent=False), AccessChangeResource
+        )
 
     # -- the cluster
 

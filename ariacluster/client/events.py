@@ -12,6 +12,9 @@ import msgspec
 from yarl import URL
 
 from ariacluster import __version__
+from ariacluster.client import local_nodes
+from ariacluster.client.transport import bearer_header
+from ariacluster.domain.errors import Unauthorized
 from ariacluster.messages import message
 from ariacluster.protocol import routes
 from ariacluster.protocol.events import TOPICS, Bye, Frame, Hello, History, Watch
@@ -28,6 +31,9 @@ HEARTBEAT_S = 6.0
 MAX_FRAME_BYTES = 64 * 1024 * 1024
 """Maximum bytes per frame; 1,000 watched tasks with long histories need far less."""
 
+TOKEN_NEEDED = "auth.token_needed"
+"""The reason of `Disconnected` if a locked node refuses the stream. It is reported for every attempt."""
+
 
 class Disconnected(NamedTuple):
     """The connection is lost or can't be made. Reported once; the stream reconnects by itself."""
@@ -39,15 +45,25 @@ class EventStream:
     """An endless async iterator over events; also an async context manager.
 
     `urls`: nodes of one cluster (from `locate`), tried in turn. `since`: start after this event number; default: new events.
+    `token` and `as_owner`: as for `NodeClient`.
 
     After a reconnect, `Hello.resumed` says whether all missed history events follow. Other topics start with the complete
     state after each connect and send changes from then on.
     """
 
     def __init__(
-        self, urls: Sequence[str], *, topics: Iterable[str] = TOPICS, since: int | None = None, top: int = 0
+        self,
+        urls: Sequence[str],
+        *,
+        topics: Iterable[str] = TOPICS,
+        since: int | None = None,
+        top: int = 0,
+        token: str = "",
+        as_owner: bool = False,
     ) -> None:
         self._urls = list(urls)
+        self._token = token
+        self._as_owner = as_owner
         self._topics = ",".join(topics)
         self._watch: list[str] = []
         self._top = top
@@ -96,9 +112,9 @@ class EventStream:
                 if _now() - self._connected_at > MAX_RECONNECT_DELAY_S:
                     self._attempts = 0
                 self._connected_at = float("inf")
-                if not self._is_disconnected:
+                if (reason := _reason(error)) == TOKEN_NEEDED or not self._is_disconnected:
                     self._is_disconnected = True
-                    return Disconnected(_reason(error))
+                    return Disconnected(reason)
 
     async def watch(self, ids: Iterable[str], *, top: int | None = None) -> None:
         """Replace the watched tasks, and with `top` the number of fastest downloads to report."""
@@ -120,8 +136,12 @@ class EventStream:
         if self.since is not None:
             query["since"] = str(self.since)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            url, token = self.url, self._token
+            if self._as_owner and not token:
+                url, token = await asyncio.to_thread(local_nodes.owner_access, url)
             socket = await self._session.ws_connect(
-                URL(f"{self.url}{routes.EVENTS}?{urlencode(query)}", encoded=True),
+                URL(f"{url}{routes.EVENTS}?{urlencode(query)}", encoded=True),
+                headers=bearer_header(token),
                 heartbeat=HEARTBEAT_S,
                 max_msg_size=MAX_FRAME_BYTES,
                 timeout=aiohttp.ClientWSTimeout(ws_close=0.5),
@@ -175,6 +195,8 @@ def _reason(error: Exception) -> str:
     match error:
         case ConnectionError() if error.args and isinstance(error.args[0], str):
             return error.args[0]
+        case aiohttp.WSServerHandshakeError(status=Unauthorized.status):
+            return TOKEN_NEEDED
         case aiohttp.WSServerHandshakeError():
             return message("client.no_events", status=error.status)
         case TimeoutError():

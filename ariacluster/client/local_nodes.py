@@ -16,6 +16,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from ariacluster.domain.member import host_port
+
 SERVICE_FOLDER = Path("/run/ariacluster")
 """Runtime folder of the systemd service; only root can create it."""
 
@@ -90,9 +92,29 @@ def owner_token(source: str, address: str, port: int) -> str:
     return ""
 
 
+def owner_access(url: str) -> tuple[str, str]:
+    """Return a URL and the owner token to send there, for callers that can't choose it by their connection. Blocking.
+
+    The URL has the node's IP address, because a name may also lead to another program. If `url` is not that of a node of
+    this user on this machine, it is returned with an empty token.
+    """
+    parts, addresses = urlsplit(url), []
+    with contextlib.suppress(OSError, ValueError):
+        addresses = socket.getaddrinfo(parts.hostname, parts.port, type=socket.SOCK_DGRAM) if _running() else []
+    for family, kind, _, _, target in addresses:
+        with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
+            probe.connect(target)  # this sends nothing, but chooses the source address
+            address, port = probe.getpeername()[:2]
+            if token := owner_token(probe.getsockname()[0], address, port):
+                return f"http://{host_port(address, port)}", token
+    return url, ""
+
+
 def _running() -> dict[Path, RunningNode]:
     found: dict[Path, RunningNode] = {}
-    for folder in {_own_folder(), SERVICE_FOLDER}:
+    # A cron job lacks the variable, but needs the owner token of a node that was started in a login session.
+    session_folder = Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.getuid()}", "ariacluster")
+    for folder in {_own_folder(), session_folder, SERVICE_FOLDER}:
         with contextlib.suppress(OSError):
             if folder != SERVICE_FOLDER and folder.stat().st_uid != os.getuid():
                 continue  # in /tmp, somebody else may have created it

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
-from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
+from urllib.parse import SplitResult, quote, unquote, urlencode, urljoin, urlsplit
 
 import h11
 import msgspec
@@ -86,6 +86,9 @@ ADDRESS_DELAY_S = 0.25
 
 READ_SIZE = 65_536
 
+MAX_TOKEN_CHARS = 256
+"""Tokens and sessions are far shorter."""
+
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """Limit of a response that is not a file. A page of the largest tasks has half of that."""
 
@@ -123,10 +126,18 @@ class Transport:
     """
 
     def __init__(
-        self, url: str, deadline: float, client: str = "", *, as_owner: bool = False, quota: RequestQuota = nullcontext
+        self,
+        url: str,
+        deadline: float,
+        client: str = "",
+        *,
+        token: str = "",
+        as_owner: bool = False,
+        quota: RequestQuota = nullcontext,
     ) -> None:
         self.url = url
         self.deadline = deadline
+        self.token = token
         self.is_stale = False
         self._client_name = client
         self._as_owner = as_owner
@@ -253,7 +264,7 @@ class Transport:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._quota(path))
             reader, writer = await stack.enter_async_context(self._connect())
-            if self._as_owner and method == "POST" and path in (routes.TASKS, routes.TASKS_BATCH):
+            if self._as_owner:
                 headers = {**headers, **await _owner_header(writer)}
             http = h11.Connection(h11.CLIENT)
             request = h11.Request(
@@ -279,6 +290,7 @@ class Transport:
             "User-Agent": f"ariacluster/{__version__}",
             "Connection": "close",
             **({"Authorization": f"Basic {b64encode(unquote(account).encode()).decode()}"} if account else {}),
+            **bearer_header(self.token),
             **({routes.CLIENT: self._client_name} if self._client_name else {}),
             **({} if body is None else {"Content-Length": str(len(body))}),
             **headers,
@@ -335,6 +347,12 @@ class Transport:
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
+
+
+def bearer_header(token: str) -> dict[str, str]:
+    """Return the header for a token, or none if that is empty. Quoting changes no valid token, and keeps any other text
+    from breaking the request."""
+    return {"Authorization": f"Bearer {quote(token[:MAX_TOKEN_CHARS], errors='replace')}"} if token else {}
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:

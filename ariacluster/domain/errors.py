@@ -64,6 +64,14 @@ class MethodNotAllowed(AriaClusterError):
     code, status, title = "method_not_allowed", 405, "Method not allowed"
 
 
+class Unauthorized(AriaClusterError):
+    code, status, title = "unauthorized", 401, "The token or password is missing or not valid"
+
+
+class TooManyGuesses(AriaClusterError):
+    code, status, title = "too_many_guesses", 429, "Too many wrong passwords"
+
+
 class Forbidden(AriaClusterError):
     code, status, title = "forbidden", 403, "Forbidden"
 

@@ -442,10 +442,11 @@ class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster as the responding node sees it. `mode`: `open`. `missing`: voters that it cannot reach. `others`:
+    """The cluster as the responding node sees it. `mode`: `open` or `locked`. `missing`: voters that it cannot reach. `others`:
     other clusters of the same name. `standalone`: it has had no leader for a few seconds, so it accepts and runs downloads
     by itself. `unsynced_tasks`: tasks that it has added, changed or removed since, which the cluster doesn't know yet.
-    `private`: it is a laptop away from home, and serves only its own machine and the members."""
+    `private`: it is a laptop away from home, and serves only its own machine and the members. `access_version` changes
+    with the password, the tokens and the members."""
 
     id: str
     name: str
@@ -460,6 +461,7 @@ class ClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     standalone: bool = False
     unsynced_tasks: int = 0
     private: bool = False
+    access_version: int = 0
 
     @property
     def works_alone(self) -> bool:

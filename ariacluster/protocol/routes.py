@@ -29,6 +29,12 @@ CLUSTER_JOIN = "/cluster/join"
 CLUSTER_MERGE = "/cluster/merge"
 CLUSTER_RECOVER = "/cluster/recover"
 CLUSTER_TRANSFER = "/cluster/transfer"
+CLUSTER_LOCK = "/cluster/lock"
+CLUSTER_PASSWORD = "/cluster/password"
+ACCESS = "/access"
+LOGIN = "/login"
+TOKENS = "/tokens"
+TOKEN = "/tokens/{name}"
 SHARED = "/share/{token}/{name}"
 SETTINGS = "/settings"
 NOTIFICATIONS_TEST = "/notifications/test"
@@ -88,7 +94,8 @@ CLIENT = "X-AriaCluster-Client"
 """Name of the client, such as `web` or `cli@laptop`. The history shows it with its address."""
 
 OWNER_TOKEN = "X-AriaCluster-Owner"
-"""Proves that new tasks come from the node's own user on its machine; see `client.local_nodes`."""
+"""Proves that a request comes from the node's own user on its machine; see `client.local_nodes`. A program that acts for
+others sends the same token as `Authorization: Bearer`, which doesn't permit links to this machine."""
 
 OUTGOING = "X-AriaCluster-Outgoing"
 """Marks a request that a node sends for a download or a notification, if it could pass for that of a user. Somebody else
