@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import aiohttp
+import psutil
 from rich.console import Console
 
 from tests.bench.dispatch.lines import Line, Report, show
@@ -18,9 +19,14 @@ from tests.lab.lab import Lab
 from tests.lab.test_copies import arrived, interrupt_copy
 from tests.lab.test_handoff import lan
 
+PARTS = ("spread", "copy", "relay")
+
 HOSTS = 8
 EQUAL, LAN = "50mbit", "1gbit"
 """The links while a file spreads, and otherwise. Eight faster hosts would wait for the cores of one machine."""
+
+LAN_MB_S = 125.0
+"""The headers of TCP, IP and Ethernet leave 0.956 of it."""
 
 READERS = 50
 NO_TIMEOUT = aiohttp.ClientTimeout()
@@ -63,15 +69,36 @@ async def spread(size: int, link: str) -> list[Line]:
     ]
 
 
-async def copy(lab: Lab, origin: LanOrigin, size: int) -> tuple[str, list[Line]]:
-    """Copy a file from the first host to the second. Return also the id of its task."""
-    first, second, *_ = lab.hosts
+async def download(lab: Lab, origin: LanOrigin, size: int) -> str:
+    """Download the file `alone` to the first host, then limit all links to `LAN`. Return the id of the task."""
+    first = lab.hosts[0]
     task_id = await submit(first, origin, "alone", size=size, node=first.name, options={})
     await all_completed(lab, first, [task_id], within=300)
-    began = time.perf_counter()
+    for host in lab.hosts:
+        await host.shape(LAN)
+    return task_id
+
+
+async def copy(lab: Lab, task_id: str, size: int) -> list[Line]:
+    """Copy the file `alone` from the first host to the second."""
+    first, second = lab.hosts
+    nodes = {"sender": psutil.Process(first.facts.pid), "receiver": psutil.Process(second.facts.pid)}
+    before, began = {role: _cpu_seconds(node) for role, node in nodes.items()}, time.perf_counter()
     await first.post(f"/tasks/{task_id}/copy", {"node": second.name})
     await arrived(lab, "alone", second)
-    return task_id, [Line(part="copy", what="speed", ours=size / 1e6 / (time.perf_counter() - began), unit="MB/s")]
+    speed = size / 1e6 / (time.perf_counter() - began)
+    lines = [
+        Line(part="copy", what="speed", ours=speed, best=LAN_MB_S, unit="MB/s", ratio=speed / LAN_MB_S, aim="≥ 0.9")
+    ]
+    for role, node in nodes.items():
+        spent = _cpu_seconds(node) - before[role]
+        lines.append(Line(part="copy", what=f"CPU time of the {role}", ours=spent * 1e9 / size, unit="s/GB"))
+    return lines
+
+
+def _cpu_seconds(process: psutil.Process) -> float:
+    times = process.cpu_times()
+    return times.user + times.system
 
 
 async def relay(lab: Lab, task_id: str) -> list[Line]:
@@ -111,22 +138,26 @@ async def _memory(host: Host) -> float:
 
 async def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench files", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="files of 100 MB instead of 500 and 200 MB")
+    parser.add_argument("--quick", action="store_true", help="files of 100 MB instead of 200 to 1,000 MB")
+    parser.add_argument("--only", action="append", choices=PARTS, help="run only this part")
     parser.add_argument("--link", default=EQUAL, help="the speed of all links while a file spreads, in tc's syntax")
     arguments = parser.parse_args()
-    quick = arguments.quick
+    quick, parts = arguments.quick, arguments.only or PARTS
     size = 100_000_000 if quick else 200_000_000
     report = Report(size="quick" if quick else "full", cores=os.cpu_count() or 0, load=os.getloadavg()[0])
     began = time.perf_counter()
-    report.lines = await spread(size if quick else 500_000_000, arguments.link)
-    async with lan(4) as (lab, origin):
-        for host in lab.hosts:
-            await host.shape(LAN)
-        task_id, lines = await copy(lab, origin, size)
-        report.lines += lines + await relay(lab, task_id)
-        for role, victim in zip(("sender", "receiver"), lab.hosts, strict=False):
-            twice = await interrupt_copy(lab, origin, size, victim) / MIB
-            report.lines.append(Line(part="sent twice", what=f"{role} killed", ours=twice, unit="MiB", aim="≤ 3"))
+    if "spread" in parts:
+        report.lines += await spread(size if quick else 500_000_000, arguments.link)
+    if "copy" in parts:
+        async with lan(2) as (lab, origin):
+            large = size if quick else 1_000_000_000
+            report.lines += await copy(lab, await download(lab, origin, large), large)
+    if "relay" in parts:
+        async with lan(4) as (lab, origin):
+            report.lines += await relay(lab, await download(lab, origin, size))
+            for role, victim in zip(("sender", "receiver"), lab.hosts, strict=False):
+                twice = await interrupt_copy(lab, origin, size, victim) / MIB
+                report.lines.append(Line(part="sent twice", what=f"{role} killed", ours=twice, unit="MiB", aim="≤ 3"))
     report.seconds = time.perf_counter() - began
     show(report, Console(width=120), title="Files")
 
