@@ -268,7 +268,9 @@ class Node:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
         app = self._wiring.create_app(self._create_guard())
         await self._wiring.home_networks.is_private()  # before this node talks to anybody
-        server = await self._cleanup.enter_async_context(client_limits.running_server(app, *self._api_sockets))
+        api_socket, *rpc_sockets = self._api_sockets
+        api = client_limits.Listener(api_socket, peer_tls=self._peer_tls)
+        server = await self._cleanup.enter_async_context(client_limits.running_server(app, api, *rpc_sockets))
         self._wiring.home_networks.on_private = server.close_remote
         self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
 

@@ -1,14 +1,18 @@
 """Run the HTTP server so that no client can take all connections, memory, streams or threads.
 
 `ConnectionLimiter` guards the sockets: it drops clients that open too many, send no request or don't read their response.
+TLS begins inside these limits, so a connection counts as silent during its handshake.
 The quotas in the application guard the work of the handlers: they answer with `Overloaded`, or make the request wait.
 """
 
 import asyncio
 import resource
 import socket
+import ssl
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from typing import NamedTuple
 
 from aiohttp import StreamReader, WSMessage, web
 
@@ -16,6 +20,8 @@ from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
+from ariacluster.protocol.tls_transport import HANDSHAKE_RECORD, TlsTransport
+from ariacluster_node.system.peer_tls import PeerTls
 
 MAX_CONNECTIONS = 1_500
 """Limit of open connections. Files and the node's other sockets need file descriptors, too."""
@@ -27,7 +33,7 @@ MAX_SILENT_CONNECTIONS = 256
 """Connections that have sent no request yet. Honest clients do so at once; the client with the most loses its oldest."""
 
 REQUEST_TIMEOUT_S = 10.0
-"""Time limit for the headers of the first request."""
+"""Time limit for the TLS handshake and the headers of the first request."""
 
 WRITE_TIMEOUT_S = 30.0
 """Time after which a client that reads nothing of its response is disconnected."""
@@ -79,11 +85,23 @@ BATCHES = web.AppKey("batches", ConcurrencyLimit)
 THREADS = web.AppKey("threads", ConcurrencyLimit)
 
 _BODY_BYTES = web.RequestKey("body_bytes", int)
+_CONNECTION: "web.RequestKey[Connection]" = web.RequestKey("connection")
+
+
+class Listener(NamedTuple):
+    """A listening socket with one kind of TLS. `tls`: it serves only HTTPS, and no client is a member. `peer_tls`: it serves
+    plain HTTP to clients, and TLS to other nodes."""
+
+    socket: socket.socket
+    tls: ssl.SSLContext | None = None
+    peer_tls: PeerTls | None = None
 
 
 @asynccontextmanager
-async def running_server(application: web.Application, *listeners: socket.socket) -> AsyncIterator["ConnectionLimiter"]:
-    """Serve the application on the sockets `listeners` while the block runs.
+async def running_server(
+    application: web.Application, *listeners: Listener | socket.socket
+) -> AsyncIterator["ConnectionLimiter"]:
+    """Serve the application on `listeners` while the block runs. A bare socket serves only plain HTTP.
 
     At the end, event streams are closed, and requests in progress have two seconds to finish.
     """
@@ -96,20 +114,32 @@ async def running_server(application: web.Application, *listeners: socket.socket
         auto_decompress=False,  # protects against decompression bombs
     )
     await runner.setup()
-    try:
-        assert runner.server is not None
-        limiter = ConnectionLimiter(runner.server)
-        loop = asyncio.get_running_loop()
-        servers = [await loop.create_server(limiter, sock=listener, backlog=BACKLOG) for listener in listeners]
-        sweeper = asyncio.create_task(limiter.sweep())
-        try:
-            yield limiter
-        finally:
-            sweeper.cancel()
-            for server in servers:
-                server.close()
-    finally:
-        await runner.cleanup()
+    assert runner.server is not None
+    limiter, loop = ConnectionLimiter(runner.server), asyncio.get_running_loop()
+
+    def on_members_changed() -> None:
+        loop.call_soon_threadsafe(limiter.close_removed)
+
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(runner.cleanup)
+        stack.callback(limiter.close_silent)  # aiohttp knows a connection only from its first byte
+        for listener in (one if isinstance(one, Listener) else Listener(one) for one in listeners):
+            server = await loop.create_server(partial(limiter, listener), sock=listener.socket, backlog=BACKLOG)
+            stack.callback(server.close)
+            if listener.peer_tls is not None:
+                stack.callback(listener.peer_tls.watch(on_members_changed))
+        stack.callback(asyncio.create_task(limiter.sweep()).cancel)
+        yield limiter
+
+
+def uses_peer_tls(request: web.Request) -> bool:
+    """Return whether the request came over the TLS between nodes, with or without a certificate."""
+    return _CONNECTION in request and request[_CONNECTION].uses_peer_tls
+
+
+def member_of(request: web.Request) -> str | None:
+    """Return the id of the node whose certificate the request came with, if that node is a member now."""
+    return request[_CONNECTION].member if _CONNECTION in request else None
 
 
 # -- quotas of the handlers ----------------------------------------------------------------------------------------
@@ -186,12 +216,15 @@ async def messages(request: web.Request, socket: web.WebSocketResponse) -> Async
 
 
 class Connection(asyncio.Protocol):
-    """Forward everything to aiohttp's protocol, and record what `ConnectionLimiter` needs."""
+    """Forward everything to aiohttp's protocol, decrypted if necessary, and record what `ConnectionLimiter` needs."""
 
-    def __init__(self, limiter: "ConnectionLimiter", handler: web.RequestHandler) -> None:
+    def __init__(self, limiter: "ConnectionLimiter", handler: web.RequestHandler, listener: Listener) -> None:
         self._limiter = limiter
+        self._listener = listener
         self._handler = handler
         self._transport: asyncio.Transport | None = None
+        self._tls: TlsTransport | None = None
+        self._has_begun = False
         self.opened_at = self.used_at = self._stuck_since = asyncio.get_running_loop().time()
         self._buffered = 0
         self.address = ""
@@ -207,12 +240,38 @@ class Connection(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self.address = (transport.get_extra_info("peername") or ("",))[0]
-        self._handler.connection_made(transport)
         self._limiter.opened(self._handler, self)
 
     def data_received(self, data: bytes) -> None:
-        self._handler.data_received(data)
-        self.count(len(data))
+        if not self._has_begun:
+            self._begin(data)
+        if data := self._tls.decrypt(data) if self._tls else data:
+            self._handler.data_received(data)
+            self.count(len(data))
+
+    def _begin(self, data: bytes) -> None:
+        """Choose between TLS and plain HTTP by the client's first bytes."""
+        assert self._transport is not None
+        _, context, peer_tls = self._listener
+        if peer_tls is not None and data.startswith(HANDSHAKE_RECORD):
+            context = peer_tls.server_context
+        self._tls = TlsTransport(self._transport, context) if context else None
+        self._has_begun = True
+        self._handler.connection_made(self._tls or self._transport)
+
+    @property
+    def uses_peer_tls(self) -> bool:
+        return self._tls is not None and self._listener.peer_tls is not None
+
+    @property
+    def certificate(self) -> bytes | None:
+        """The certificate (DER) that another node has presented."""
+        return self._tls.certificate if self._tls and self.uses_peer_tls else None
+
+    @property
+    def member(self) -> str | None:
+        """The id of the member that has this certificate now."""
+        return self._listener.peer_tls.member_of(self.certificate) if self._listener.peer_tls else None
 
     def count(self, length: int) -> None:
         """Add to the bytes that are held; negative once they are handled."""
@@ -245,7 +304,8 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._limiter.closed(self._handler)
-        self._handler.connection_lost(exc)
+        if self._has_begun:
+            self._handler.connection_lost(exc)
 
     def is_stuck(self, now: float) -> bool:
         """Return whether the client has read nothing of its response for `WRITE_TIMEOUT_S` seconds."""
@@ -272,8 +332,8 @@ class ConnectionLimiter:
         self._connection_quota = Quota(MAX_CLIENT_CONNECTIONS)
         self._memory_quota = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
 
-    def __call__(self) -> Connection:
-        return Connection(self, self._server())
+    def __call__(self, listener: Listener) -> Connection:
+        return Connection(self, self._server(), listener)
 
     @property
     def connections(self) -> int:
@@ -311,8 +371,9 @@ class ConnectionLimiter:
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = self._connections.get(request.protocol)
         self._silent.pop(request.protocol, None)
-        if connection is None:  # closed while its request was parsed
-            return await self._next_handler(request)
+        if connection is None:  # closed while its request was parsed, so nobody knows any more who sent it
+            return web.Response(status=Overloaded.status)
+        request[_CONNECTION] = connection
         with connection.serving(request):
             return await self._next_handler(request)
 
@@ -327,6 +388,17 @@ class ConnectionLimiter:
         addresses = {connection.address for connection in self._connections.values()}
         remote = {address for address in addresses if not is_this_machine(address)}
         for handler in [handler for handler, connection in self._connections.items() if connection.address in remote]:
+            self._abort(handler)
+
+    def close_removed(self) -> None:
+        """Close the connections of nodes that are no longer members, with their streams and transfers."""
+        for handler, connection in list(self._connections.items()):
+            if connection.certificate is not None and connection.member is None:
+                self._abort(handler)
+
+    def close_silent(self) -> None:
+        """Close the connections that have sent no request."""
+        for handler in list(self._silent):
             self._abort(handler)
 
     async def sweep(self) -> None:
