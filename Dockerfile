@@ -30,8 +30,8 @@ its source is at https://github.com/aria2/aria2. Who passes this image on passes
 ENV PATH=/opt/ariacluster/bin:$PATH HOME=/data ARIACLUSTER_DATA=/data ARIACLUSTER_DIR=/downloads
 USER aria
 VOLUME ["/data", "/downloads"]
-# API, Raft, web app.
-EXPOSE 6800 8000 8001 8080
+# RPC, API, Raft, web app, API over HTTPS.
+EXPOSE 6800 8000 8001 8080 8443
 # Liveness, not readiness: a node that waits for a majority must not be restarted.
 HEALTHCHECK --interval=15s --timeout=5s --start-period=30s CMD ["python", "-Ic", "import os, urllib.request as web; \
     web.urlopen('http://127.0.0.1:' + os.environ.get('ARIACLUSTER_PORT', '8000') + '/livez', timeout=4)"]

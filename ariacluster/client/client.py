@@ -491,7 +491,12 @@ def _idempotency_header(key: str | None) -> dict[str, str]:
 
 
 def node_urls(url: str, nodes: Iterable[NodeResource]) -> list[str]:
-    """Return `url`, then those of the other online nodes as fallbacks."""
-    addresses = (host_port(node.address, node.port) for node in nodes if node.status != "offline")
-    others = [f"http://{address}" for address in addresses if is_address(address)]
+    """Return `url`, then those of the other online nodes as fallbacks. HTTPS never falls back to HTTP, which would expose
+    the token."""
+    online = [node for node in nodes if node.status != "offline"]
+    if url.startswith("https:"):
+        others = [node.https_url for node in online if node.https_url]
+    else:
+        addresses = (host_port(node.address, node.port) for node in online)
+        others = [f"http://{address}" for address in addresses if is_address(address)]
     return list(dict.fromkeys([url, *others]))

@@ -87,7 +87,9 @@ def owner_token(source: str, address: str, port: int) -> str:
         with contextlib.suppress(OSError, ValueError):
             url = urlsplit(node.url)
             everywhere = ("::", "0.0.0.0") if ip.version == 4 else ("::",)
-            if url.port == port and (node.settings.get("bind") in everywhere or url.hostname == address):
+            if port in (url.port, node.settings.get("tls_port")) and (
+                node.settings.get("bind") in everywhere or url.hostname == address
+            ):
                 return file.with_suffix(".token").read_text()
     return ""
 

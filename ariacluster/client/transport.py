@@ -309,6 +309,8 @@ class Transport:
                 reader, writer = await asyncio.open_connection(
                     sock=sock, ssl=tls, server_hostname=host if tls else None
                 )
+        except ssl.SSLCertVerificationError as error:
+            raise NotReached("client.certificate", url=self.url, reason=error.verify_message.rstrip(".")) from None
         except (OSError, TimeoutError, UnicodeError) as error:
             raise ConnectFailed(_reason(error)) from None
         try:

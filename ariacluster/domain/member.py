@@ -81,6 +81,8 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     drain_until: int | None = None
     limits: NodeLimits = NodeLimits()
     ui_port: int = 0
+    https_url: str = ""
+    """`https://HOST:PORT` of its API, or empty without HTTPS. With it, its web app uses HTTPS at the same host."""
     download_folder: str = ""
     folder_marker: str = ""
     folder_away: bool = False
@@ -105,6 +107,16 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     def api_address(self) -> str:
         """`host:port` of its API."""
         return host_port(self.address, self.port)
+
+    @property
+    def api_url(self) -> str:
+        """The URL of its API for users, with HTTPS if it has that."""
+        return self.https_url or f"http://{self.api_address}"
+
+    @property
+    def ui_url(self) -> str:
+        """The URL of its web app, or empty."""
+        return f"{self.api_url.rpartition(':')[0]}:{self.ui_port}" if self.ui_port else ""
 
     @property
     def folder(self) -> str:

@@ -7,7 +7,7 @@ rebinding it sends the attacker's own name) or hide its `Origin`.
 import ipaddress
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -105,6 +105,13 @@ def same_origin(origin: str, host: str) -> bool:
         )
     except ValueError:
         return False
+
+
+def is_https(scheme: str, headers: Mapping[str, str]) -> bool:
+    """Return whether the client uses HTTPS, directly or through a reverse proxy. Any client can claim it, so use the result
+    only for that client's own links and cookies."""
+    forwarded = headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
+    return scheme in ("https", "wss") or forwarded in ("https", "wss")
 
 
 def _is_address(name: str) -> bool:

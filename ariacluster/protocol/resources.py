@@ -336,7 +336,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     `problem`: why it takes no tasks, or empty. Speed limits in bytes per second for all its downloads together, 0 for
     none. `peak_speed`: highest recent speed. While `draining`, it may finish its running tasks until `drain_until`; it
     can be stopped once `tasks_left` is 0, and `waits_for` has the ids of the first ten of those tasks.
-    The paths of finished files are relative to its `download_folder`.
+    The paths of finished files are relative to its `download_folder`. `https_url`: its API over HTTPS, or empty.
 
     `machine`: `server` if it is always on, else `desktop` or `laptop`. `offline_reason`: `asleep` or `stopped` if it is
     offline and that is normal, else empty.
@@ -373,6 +373,7 @@ class NodeResource(msgspec.Struct, frozen=True, kw_only=True):
     waits_for: list[str] = []
     peak_speed: int = 0
     ui_port: int = 0
+    https_url: str = ""
     download_folder: str = ""
     problem_code: str = ""
     machine: str = "server"

@@ -17,6 +17,7 @@ from ariacluster.domain.errors import ConfigError, FatalError, StartFailed
 from ariacluster.domain.member import Member, host_port
 from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.host_check import KnownHosts
+from ariacluster.protocol.https import ServerCertificate
 from ariacluster_node import terminal_messages
 from ariacluster_node.api import client_limits
 from ariacluster_node.api.security import RequestGuard
@@ -38,6 +39,7 @@ from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
 from ariacluster_node.system.attached_networks import attached_networks, in_container
+from ariacluster_node.system.certificate_names import host_for_links, names_in
 from ariacluster_node.system.clock import SystemClock
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.machine import (
@@ -82,6 +84,7 @@ class Node:
         await self._open_data_folder()
         await self._open_download_folder()
         self._open_sockets()
+        await self._open_https_port()
         await self._start_downloader()
         await self._start_peer_client()
         await self._inspect_machine()
@@ -150,13 +153,28 @@ class Node:
     def _open_rpc_port(self) -> list[socket.socket]:
         """Listen on the default port of aria2 clients, unless another program has it."""
         settings = self._settings
-        if settings.rpc_port in (0, settings.port, settings.consensus_port, settings.ui_port):
+        if settings.rpc_port in (0, settings.port, settings.consensus_port, settings.ui_port, settings.tls_port):
             return []
         try:
             return [listening_sockets.listen(settings.bind, settings.rpc_port, "aria2 RPC")]
         except StartFailed:
             log.info("port in use, aria2 clients can use the API port", port=settings.rpc_port, api_port=settings.port)
             return []
+
+    async def _open_https_port(self) -> None:
+        settings = self._settings
+        self._https_listeners: list[client_limits.Listener] = []
+        self._certificate_names: list[str] = []
+        if settings.tls_files is None:
+            return
+        certificate = ServerCertificate(
+            *settings.tls_files, settings.ui_folder, lambda reason: log.warning("certificate not loaded", reason=reason)
+        )
+        self._certificate_names = names_in(await asyncio.to_thread(certificate.load))
+        self._cleanup.push_async_callback(asyncio.to_thread, certificate.delete_backup)
+        listener = self._cleanup.enter_context(listening_sockets.listen_for_https(settings))
+        self._https_listeners.append(client_limits.Listener(listener, certificate=certificate))
+        self._settings = msgspec.structs.replace(settings, tls_port=listener.getsockname()[1])
 
     def _open_consensus_socket(self) -> None:
         """Anyone may connect, because Raft reads no message until the peer has proved that it knows the cluster's key."""
@@ -222,10 +240,16 @@ class Node:
             booted_at=self._booted_at,
             command_version=COMMAND_VERSION,
             ui_port=settings.ui_port,
+            https_url=self._https_url(address) if settings.tls_files else "",
             folder_marker=self._storage.files.folder,
             # A path may have bytes that are not UTF-8, which the log can't store.
             download_folder="" if settings.witness else os.fsencode(settings.download_folder).decode(errors="replace"),
         )
+
+    def _https_url(self, address: str) -> str:
+        local = [address, "localhost"] if listens_on_loopback(self._api_sockets[0]) else []
+        host = host_for_links(self._certificate_names, [*self._settings.allow_host, *local])
+        return f"https://{host_port(host or address, self._settings.tls_port)}"
 
     def _create_services(self) -> None:
         settings = self._settings
@@ -270,7 +294,9 @@ class Node:
         await self._wiring.home_networks.is_private()  # before this node talks to anybody
         api_socket, *rpc_sockets = self._api_sockets
         api = client_limits.Listener(api_socket, peer_tls=self._peer_tls)
-        server = await self._cleanup.enter_async_context(client_limits.running_server(app, api, *rpc_sockets))
+        server = await self._cleanup.enter_async_context(
+            client_limits.running_server(app, api, *rpc_sockets, *self._https_listeners)
+        )
         self._wiring.home_networks.on_private = server.close_remote
         self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
 
@@ -280,7 +306,9 @@ class Node:
         loopback = listens_on_loopback(api_socket)
         self._admission = Admission(settings.allow_network, loopback=loopback)
         # Anybody on the LAN can point the node's name to loopback (DNS rebinding), so there the owner has to list it.
-        self._host_names = settings.allow_host if loopback else [self._name, *settings.allow_host]
+        self._host_names = (
+            settings.allow_host if loopback else [self._name, *self._certificate_names, *settings.allow_host]
+        )
         return RequestGuard(
             KnownHosts(self._host_names, loopback=loopback),
             self._admission,
@@ -309,9 +337,10 @@ class Node:
         settings = self._settings
         command = webapp_process.command(
             urls=[f"http://{host}:{settings.port}" for host in listening_sockets.local_hosts(settings.bind)],
-            storage=str(settings.data_folder / "ui"),
+            storage=str(settings.ui_folder),
             names=self._host_names,
             networks=settings.allow_network,
+            tls_files=settings.tls_files,
         )
         await lifecycle.keep_running(webapp_process.WebApp(command, listener).run)
 
@@ -398,7 +427,7 @@ class Node:
         settings, me, leader = self._settings, self._wiring.local_node.member, self._wiring.local_node.leader()
         if not terminal_messages.is_used(settings):
             downloads = str(settings.download_folder)
-            log.info("node started", cluster=settings.cluster, api=f"http://{me.api_address}", downloads=downloads)
+            log.info("node started", cluster=settings.cluster, api=me.api_url, downloads=downloads)
             return
         if self._prints_events:
             return

@@ -6,7 +6,7 @@ from datetime import datetime
 from pathlib import Path
 
 from ariacluster.domain.event_kinds import Kind
-from ariacluster.domain.member import Member, host_port
+from ariacluster.domain.member import Member
 from ariacluster.messages import to_text
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.events.history_query import event_message
@@ -28,12 +28,12 @@ def is_used(settings: Settings) -> bool:
 
 def start_message(member: Member, cluster: str, leader: str, downloads: Path) -> str:
     """Return what to open and where the files are."""
-    web_app = f"  Web app    http://{host_port(member.address, member.ui_port)}\n" if member.ui_port else ""
+    web_app = f"  Web app    {member.ui_url}\n" if member.ui_port else ""
     return (
         f"\n{member.name} is ready.\n\n"
         f"  Cluster    {cluster} (leader: {leader or 'none yet'})\n"
         f"{web_app}"
-        f"  API        http://{member.api_address}\n"
+        f"  API        {member.api_url}\n"
         f"  Downloads  {downloads}\n\n"
         "Anyone on this network can use the cluster. Press Ctrl-C to stop this node.\n\n"
     )

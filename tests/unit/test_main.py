@@ -25,6 +25,9 @@ EXAMPLES: dict[str, tuple[list[str], Any]] = {
     "ui_port": (["--ui-port", "9200"], 9200),
     "rpc_port": (["--rpc-port", "9300"], 9300),
     "rpc_secret": (["--rpc-secret", "hidden"], "hidden"),
+    "tls_cert": (["--tls-cert", "/c", "--tls-key", "/k"], "/c"),
+    "tls_key": (["--tls-key", "/k", "--tls-cert", "/c"], "/k"),
+    "tls_port": (["--tls-port", "9443", "--tls-cert", "/c", "--tls-key", "/k"], 9443),
     "data": (["--data", "/x"], "/x"),
     "dir": (["--dir", "/y"], "/y"),
     "allow_host": (["--allow-host", "nas.example.org"], ["nas.example.org"]),
@@ -90,7 +93,8 @@ def test_flag_changes_only_its_setting(name: str, started: list[Settings], monke
     assert start(monkeypatch, arguments) == 0
     [settings] = started
     assert getattr(settings, name) == value
-    others = [other for other in config.FIELDS if other != name]
+    given = {name, "tls_cert", "tls_key"} if name.startswith("tls_") else {name}  # these work only together
+    others = [other for other in config.FIELDS if other not in given]
     assert all(getattr(settings, other) == getattr(Settings(), other) for other in others)
 
 

@@ -18,6 +18,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from ariacluster.domain.errors import AriaClusterError, Overloaded, StartFailed
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol.allowed_networks import listens_on_loopback
+from ariacluster.protocol.https import HttpsProtocol, ServerCertificate
 from ariacluster.protocol.quotas import Quota
 from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.submit_downloads import AddDialog
@@ -238,6 +239,7 @@ def serve(
     allowed_networks: Sequence[str],
     listener: socket.socket,
     idle_timeout_s: float | None,
+    certificate: ServerCertificate | None,
 ) -> None:
     """Run the web app on a listening socket until SIGTERM. `urls`: nodes to follow, the first that answers."""
     check_nicegui()
@@ -247,7 +249,7 @@ def serve(
     if idle_timeout_s is not None:
         app.on_startup(functools.partial(stop_when_idle, idle_timeout_s))
     # ui.run only takes an address and would listen on IPv4 or IPv6, not on both.
-    Server.run = functools.partialmethod(_run_server, Server.run, listener, store)  # type: ignore[assignment,method-assign]
+    Server.run = functools.partialmethod(_run_server, Server.run, listener, store, certificate)  # type: ignore[assignment,method-assign]
     gc.freeze()
     host, port = listener.getsockname()[:2]
     ui.run(
@@ -274,9 +276,17 @@ def serve(
 
 
 def _run_server(
-    server: Any, run: Callable[..., None], listener: socket.socket, store: Store, sockets: Any = None
+    server: Any,
+    run: Callable[..., None],
+    listener: socket.socket,
+    store: Store,
+    certificate: ServerCertificate | None,
+    sockets: Any = None,
 ) -> None:
     store.on_private = quotas.limit_connections(server.config)
+    if certificate is not None:
+        http = server.config.http
+        server.config.http = lambda **arguments: HttpsProtocol(http(**arguments), certificate)
     quotas.limit_incoming_events(core.sio)
     quotas.limit_unsent_bytes(core.sio)
     run(server, sockets=[listener])

@@ -20,6 +20,7 @@ from ariacluster.client.address import LOCAL, URL_VARIABLE, local_url
 from ariacluster.domain.errors import InvalidInput, StartFailed
 from ariacluster.domain.member import host_port
 from ariacluster.protocol.allowed_networks import Admission
+from ariacluster.protocol.https import ServerCertificate
 from ariacluster.protocol.routes import DEFAULT_UI_PORT
 
 DEFAULT_HOST = "::"
@@ -42,6 +43,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     storage: Path = Path()
     allowed_hosts: tuple[str, ...] = ()
     allowed_networks: tuple[str, ...] = ()
+    certificate: ServerCertificate | None = None
     inherited_socket: int | None = None
     """File descriptor of a listening socket, from the node that started this process. It replaces `host` and `port`."""
     idle_timeout_s: float | None = None
@@ -71,12 +73,25 @@ def ui(
         list[str] | None,
         typer.Option(help="Additional network of browsers, such as 203.0.113.0/24.", metavar="NETWORK"),
     ] = None,
+    tls_cert: Annotated[Path | None, typer.Option(help="Certificate chain (PEM) for HTTPS.", metavar="FILE")] = None,
+    tls_key: Annotated[Path | None, typer.Option(help="Private key (PEM) of that certificate.", metavar="FILE")] = None,
     inherited_socket: Annotated[int | None, typer.Option("--socket", hidden=True)] = None,
     idle_timeout: Annotated[float | None, typer.Option(hidden=True)] = None,
 ) -> None:
     """Show the cluster in a browser, through any of its nodes."""
     options = parse_options(url, host, port, storage, allow_host, allow_network)
+    if tls_cert and tls_key:
+        certificate = ServerCertificate(tls_cert, tls_key, None if inherited_socket is None else options.storage, _warn)
+        certificate.load_or_restore()
+        options = msgspec.structs.replace(options, certificate=certificate)
+    elif tls_cert or tls_key:
+        raise StartFailed("HTTPS needs a certificate and its key. Set both --tls-cert and --tls-key.", field="tls_cert")
     run(msgspec.structs.replace(options, inherited_socket=inherited_socket, idle_timeout_s=idle_timeout))
+
+
+def _warn(text: str) -> None:
+    """The node copies such a line to its log."""
+    sys.stderr.write(f"warning: {text}\n")
 
 
 def parse_options(
@@ -114,7 +129,8 @@ def run(options: Options) -> None:
         address = host_port(
             "localhost" if options.host in ("::", "0.0.0.0") else options.host, listener.getsockname()[1]
         )
-        sys.stderr.write(f"Open http://{address} to see the cluster of {options.urls[0]}. Press Ctrl-C to stop.\n")
+        scheme = "https" if options.certificate else "http"
+        sys.stderr.write(f"Open {scheme}://{address} to see the cluster of {options.urls[0]}. Press Ctrl-C to stop.\n")
     else:
         listener = socket.socket(fileno=options.inherited_socket)
         os.nice(NICENESS)
@@ -127,7 +143,14 @@ def run(options: Options) -> None:
     os.environ["NICEGUI_STORAGE_PATH"] = str(options.storage)
     from ariacluster_ui.app import serve
 
-    serve(options.urls, options.allowed_hosts, options.allowed_networks, listener, options.idle_timeout_s)
+    serve(
+        options.urls,
+        options.allowed_hosts,
+        options.allowed_networks,
+        listener,
+        options.idle_timeout_s,
+        options.certificate,
+    )
 
 
 def listen(host: str, port: int | None) -> socket.socket:

@@ -51,8 +51,13 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
 
 async def start_page(request: web.Request) -> web.Response:
     """Send browsers to the web app, which has its own port; without one, to the description of the API."""
-    ui_port = request.app[SERVICES].local_node.member.ui_port
-    raise web.HTTPFound(request.url.origin().with_port(ui_port) if ui_port else paths.DOCS)
+    member = request.app[SERVICES].local_node.member
+    # Behind a reverse proxy, the address of the web app is unknown.
+    if not member.ui_port or "X-Forwarded-Proto" in request.headers:
+        raise web.HTTPFound(paths.DOCS)
+    if member.https_url and not request.secure:
+        raise web.HTTPFound(member.ui_url)  # the certificate may not be valid for the host of this request
+    raise web.HTTPFound(request.url.origin().with_port(member.ui_port))
 
 
 async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:

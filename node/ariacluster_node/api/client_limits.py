@@ -8,7 +8,6 @@ The quotas in the application guard the work of the handlers: they answer with `
 import asyncio
 import resource
 import socket
-import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
@@ -19,6 +18,7 @@ from aiohttp import StreamReader, WSMessage, web
 from ariacluster.domain.errors import Overloaded
 from ariacluster.messages import message
 from ariacluster.protocol.allowed_networks import is_this_machine
+from ariacluster.protocol.https import HttpsProtocol, ServerCertificate
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota, oldest_of_greediest
 from ariacluster.protocol.tls_transport import HANDSHAKE_RECORD, TlsTransport
 from ariacluster_node.system.peer_tls import PeerTls
@@ -89,11 +89,11 @@ _CONNECTION: "web.RequestKey[Connection]" = web.RequestKey("connection")
 
 
 class Listener(NamedTuple):
-    """A listening socket with one kind of TLS. `tls`: it serves only HTTPS, and no client is a member. `peer_tls`: it serves
-    plain HTTP to clients, and TLS to other nodes."""
+    """A listening socket with one kind of TLS. `certificate`: it serves only HTTPS, and no client is a member. `peer_tls`: it
+    serves plain HTTP to clients, and TLS to other nodes."""
 
     socket: socket.socket
-    tls: ssl.SSLContext | None = None
+    certificate: ServerCertificate | None = None
     peer_tls: PeerTls | None = None
 
 
@@ -252,10 +252,9 @@ class Connection(asyncio.Protocol):
     def _begin(self, data: bytes) -> None:
         """Choose between TLS and plain HTTP by the client's first bytes."""
         assert self._transport is not None
-        _, context, peer_tls = self._listener
+        peer_tls = self._listener.peer_tls
         if peer_tls is not None and data.startswith(HANDSHAKE_RECORD):
-            context = peer_tls.server_context
-        self._tls = TlsTransport(self._transport, context) if context else None
+            self._tls = TlsTransport(self._transport, peer_tls.server_context)
         self._has_begun = True
         self._handler.connection_made(self._tls or self._transport)
 
@@ -332,8 +331,9 @@ class ConnectionLimiter:
         self._connection_quota = Quota(MAX_CLIENT_CONNECTIONS)
         self._memory_quota = Quota(MAX_CLIENT_BODY_BYTES, MAX_ALL_BODY_BYTES)
 
-    def __call__(self, listener: Listener) -> Connection:
-        return Connection(self, self._server(), listener)
+    def __call__(self, listener: Listener) -> asyncio.Protocol:
+        connection = Connection(self, self._server(), listener)
+        return HttpsProtocol(connection, listener.certificate) if listener.certificate else connection
 
     @property
     def connections(self) -> int:

@@ -179,8 +179,9 @@ async def share(request: web.Request) -> web.Response:
     task = services.task_actions.find(request.match_info["id"])
     token, expires_at = request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
     # The link keeps the host name that the client used, unless that would lead other machines to themselves.
-    host = services.local_node.member.api_address if _is_loopback(request.host) else request.host
-    url = f"{request.scheme}://{host}" + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
+    scheme = "https" if host_check.is_https(request.scheme, request.headers) else "http"
+    origin = services.local_node.member.api_url if _is_loopback(request.host) else f"{scheme}://{request.host}"
+    url = origin + paths.SHARED.format(token=token, name=quote(name_of(task), safe=""))
     return json_response(resources.ShareResource(url=url, expires_at=to_datetime(expires_at)))
 
 

@@ -1,5 +1,6 @@
 """Convert tasks and nodes to API resources."""
 
+import re
 from datetime import UTC, datetime
 
 from ariacluster.domain.file_types import file_type
@@ -121,6 +122,9 @@ def _login_host(task: Task) -> str | None:
     return str(parsed[1].get("host", "")) if parsed and parsed[0] == "failure.login_host" else None
 
 
+_HTTPS_URL = re.compile(r"https://([\w.-]{1,253}|\[[0-9a-f:]{2,39}\]):\d{1,5}", re.ASCII)
+"""Another node chooses this URL, and clients link to it."""
+
 MAX_WAITS_FOR = 10
 """Enough to see what holds up a drain. Nodes are sent with every event stream."""
 
@@ -164,6 +168,7 @@ def node_resource(
         waits_for=waits_for[:MAX_WAITS_FOR],
         peak_speed=report.peak_speed if report else 0,
         ui_port=member.ui_port,
+        https_url=member.https_url if _HTTPS_URL.fullmatch(member.https_url) else "",
         download_folder=member.download_folder,
         machine=member.machine,
         offline_reason=offline_reason(view),

@@ -18,7 +18,7 @@ from ariacluster.domain.member import DEFAULT_SLOTS
 from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
-from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
+from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 """0 means automatic."""
@@ -62,6 +62,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         describe("Port that serves only aria2's RPC; its clients use it by default. Skipped if in use. 0: none."),
     ] = 6800
     rpc_secret: Annotated[str, describe("Secret that aria2 clients must send. Default: none.")] = ""
+    tls_cert: Annotated[
+        str, describe("Certificate chain (PEM) for HTTPS: the web app uses it, and the API gets a second port.")
+    ] = ""
+    tls_key: Annotated[
+        str, describe("Private key (PEM) of that certificate. Both are loaded again when they change.")
+    ] = ""
+    tls_port: Annotated[
+        Port, describe(f"Port of the API and RPC over HTTPS. Default (0): {DEFAULT_TLS_PORT}, or the next free port.")
+    ] = 0
     data: Annotated[str, describe("Folder for the state of this node. Default: the platform's data folder.")] = ""
     dir: Annotated[str, describe("Folder for downloads.")] = "~/Downloads/aria-cluster"
     join: Annotated[
@@ -141,12 +150,23 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return Path(self.data or platformdirs.user_data_dir("ariacluster")).expanduser().absolute()
 
     @property
+    def ui_folder(self) -> Path:
+        return self.data_folder / "ui"
+
+    @property
     def aria2c_path(self) -> Path | None:
         return Path(self.aria2c).expanduser() if self.aria2c else None
 
     @property
     def ca_file(self) -> Path | None:
         return Path(self.ca_certificate).expanduser().absolute() if self.ca_certificate else None
+
+    @property
+    def tls_files(self) -> tuple[Path, Path] | None:
+        """Certificate and key for HTTPS. Symbolic links stay, because certbot renews a certificate by changing them."""
+        if not self.tls_cert:
+            return None
+        return Path(self.tls_cert).expanduser().absolute(), Path(self.tls_key).expanduser().absolute()
 
     @property
     def download_folder(self) -> Path:
@@ -225,6 +245,9 @@ def _find_error(settings: Settings) -> tuple[str, str] | None:
         return "name", "Use at most 63 printable characters."
     if settings.proxy and not is_proxy(settings.proxy):
         return "proxy", f"Use {to_text(PROXY.expected)}."
+    for key in ("tls_cert", "tls_key", "tls_port"):
+        if getattr(settings, key) and not (settings.tls_cert and settings.tls_key):
+            return key, "HTTPS needs a certificate and its key. Set both tls_cert and tls_key."
     if settings.ca_certificate and not Path(settings.ca_certificate).expanduser().is_file():
         return "ca_certificate", f"The file {settings.ca_certificate} does not exist."
     try:

@@ -9,7 +9,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import StartFailed
-from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
+from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
 from ariacluster_node.system.config import Settings
 
 log = structlog.get_logger()
@@ -24,9 +24,9 @@ class PortInUse(StartFailed):
     """Another program listens on the port."""
 
 
-def listen(bind: str, port: int, purpose: str) -> socket.socket:
+def listen(bind: str, port: int, purpose: str, flags: str = "--port or --peer-port") -> socket.socket:
     """Return a listening, non-blocking socket. Raise `PortInUse`, or `StartFailed` for any other reason. `purpose` names the
-    socket in the message.
+    socket in the message, and `flags` the way to choose another port.
 
     `::` listens on all IPv6 and IPv4 addresses, or on all IPv4 ones if the system has no IPv6. The address of an IPv4 peer
     reads `::ffff:192.0.2.1` then.
@@ -42,7 +42,7 @@ def listen(bind: str, port: int, purpose: str) -> socket.socket:
         if error.errno == errno.EADDRINUSE:
             raise PortInUse(
                 f"Port {port} ({purpose}) is in use on {bind}. Stop the program that uses it, or choose another port with "
-                "--port or --peer-port."
+                f"{flags}."
             ) from None
         raise StartFailed(f"Can't listen on {bind} port {port} ({purpose}): {error.strerror or error}.") from None
     listener.setblocking(False)
@@ -72,6 +72,12 @@ def choose_ports(settings: Settings) -> Settings:
         port = _find_free_port(settings.bind, ports, count=1 if settings.peer_port else 2)
         settings = msgspec.structs.replace(settings, port=port)
     return settings
+
+
+def listen_for_https(settings: Settings) -> socket.socket:
+    """Listen on the chosen port of the API over HTTPS, or on the first free default port. Raise `StartFailed`."""
+    port = settings.tls_port or _find_free_port(settings.bind, range(DEFAULT_TLS_PORT, DEFAULT_TLS_PORT + 10))
+    return listen(settings.bind, port, "HTTPS", "--tls-port")
 
 
 def listen_for_web_app(settings: Settings) -> socket.socket | None:

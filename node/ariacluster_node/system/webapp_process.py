@@ -10,6 +10,7 @@ import socket
 import sys
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
 
 import msgspec
 import structlog
@@ -27,6 +28,9 @@ LOGGED_LINES = 5
 """Number of its last lines to log when it fails."""
 
 MAX_LINE_BYTES = 8192
+
+WARNING_PREFIX = "warning: "
+"""Marks the lines that the owner has to see."""
 
 
 class RestartTimings(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,7 +95,10 @@ class WebApp:
         try:
             async for line in _lines(process.stderr):
                 last.append(line)
-                log.debug("web app", output=line)
+                if line.startswith(WARNING_PREFIX):
+                    log.warning("web app", reason=line.removeprefix(WARNING_PREFIX))
+                else:
+                    log.debug("web app", output=line)
             return await process.wait(), " ".join(last)
         finally:
             await self._terminate(process)
@@ -122,6 +129,7 @@ def command(
     storage: str,
     names: Sequence[str] = (),
     networks: Sequence[str] = (),
+    tls_files: tuple[Path, Path] | None = None,
     idle_timeout_s: float = IDLE_TIMEOUT_S,
 ) -> list[str]:
     """Return the command line of the web app."""
@@ -133,4 +141,5 @@ def command(
         *(f"--url={url}" for url in urls),
         *(f"--allow-host={name}" for name in names),
         *(f"--allow-network={network}" for network in networks),
+        *([f"--tls-cert={tls_files[0]}", f"--tls-key={tls_files[1]}"] if tls_files else []),
     ]

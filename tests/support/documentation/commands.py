@@ -6,8 +6,12 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 
 
+def blocks_of(page: str, language: str) -> list[str]:
+    """Return the texts of a page's code blocks in this language."""
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)
+
+
 def commands_of(page: str) -> list[str]:
     """Return the commands in the `sh` blocks of a page, in order and without comments."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)
-    lines = "".join(blocks).replace("\\\n", "").replace("|\n", "|").splitlines()
+    lines = "".join(blocks_of(page, "sh")).replace("\\\n", "").replace("|\n", "|").splitlines()
     return [command for line in lines if (command := re.sub(r"(^|\s)# .*", "", line).strip())]

@@ -112,7 +112,7 @@ class Nginx:
 
     async def start(self) -> None:
         """Start the server and wait until it responds."""
-        program = await asyncio.to_thread(_program)
+        program = await asyncio.to_thread(find_program)
         await asyncio.to_thread(self._write_conf)
         self._process = await processes.start(
             [program, "-e", self._work / "error.log", "-p", self._work, "-c", self._work / "nginx.conf"],
@@ -182,7 +182,7 @@ def _hit(line: str) -> Hit | None:
     return None  # a line that is being written
 
 
-def _program() -> str:
+def find_program() -> str:
     """Return the path of nginx, installing it if allowed. Otherwise skip the test."""
     search = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/usr/local/sbin"])
     if found := shutil.which("nginx", path=search):

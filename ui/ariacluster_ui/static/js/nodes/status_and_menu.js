@@ -41,8 +41,7 @@ export function nodeActions(node, ownPage) {
 
 // A page in the web app of this node.
 export function webAppUrl(node, path) {
-  const host = node.host.includes(":") ? `[${node.host}]` : node.host;
-  return `http://${host}:${node.ui_port}${path}`;
+  return node.api_url.replace(/\d+$/, node.ui_port) + path;
 }
 
 function uptimeText(node, stats) {

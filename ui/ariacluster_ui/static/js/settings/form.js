@@ -51,7 +51,7 @@ export default {
   computed: {
     notifies: () => notifies.value,
     bookmarklet: () => BOOKMARKLET,
-    rpcUrl: () => `http://${state.nodes[state.summary.node?.id]?.address}/jsonrpc`,
+    rpcUrl: () => `${state.nodes[state.summary.node?.id]?.api_url}/jsonrpc`,
     notifyOn: {
       get() {
         return this.form.notify_on.split(",").filter(Boolean);
