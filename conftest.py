@@ -8,6 +8,7 @@ import gc
 import importlib.util
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,8 @@ if "tests" not in sys.modules:
     sys.modules["tests"] = module
     spec.loader.exec_module(module)
 
+from tests.support import locked
+
 settings.register_profile(
     "tests", deadline=None, phases=(Phase.explicit, Phase.reuse, Phase.generate, Phase.target, Phase.shrink)
 )
@@ -32,10 +35,18 @@ SLOW_FOLDERS = {Path(__file__).parent / "tests" / name for name in ("browser", "
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by these marks
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests in `SLOW_FOLDERS` as slow, except for the smoke tests."""
+    """Mark the tests in `SLOW_FOLDERS` as slow, except for the smoke tests. Skip those that can't run locked."""
     for item in items:
         if not SLOW_FOLDERS.isdisjoint(item.path.parents) and not item.get_closest_marker("smoke"):
             item.add_marker(pytest.mark.slow)
+        if locked.ENABLED and item.get_closest_marker("own_access"):
+            item.add_marker(pytest.mark.skip(reason="needs an open cluster, or locks it by itself"))
+
+
+@pytest.fixture(scope="session", autouse=locked.ENABLED)
+def _logged_in() -> Iterator[None]:
+    with locked.logged_in():
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

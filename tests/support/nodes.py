@@ -13,7 +13,7 @@ import aiohttp
 import psutil
 
 from ariacluster_node.cluster import voter_selection
-from tests.support import ports, processes
+from tests.support import locked, ports, processes
 
 PROGRAM = Path(sys.executable).with_name("ariacluster-node")
 SECOND = 1.0
@@ -33,6 +33,7 @@ class Node:
         self.program: Sequence[str] = (str(PROGRAM),)
         self.allow_local = True
         """Whether it may download from this machine, where the tests' servers are."""
+        self.cluster_token = ""
         self._work = work
         self._process: processes.Process | None = None
 
@@ -45,6 +46,14 @@ class Node:
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
 
+    @property
+    def token(self) -> str:
+        """An admin token: that of its locked `cluster`, or else the owner's, once the node has started."""
+        try:
+            return self.cluster_token or (self.data / "owner-token").read_text().strip()
+        except FileNotFoundError:
+            return ""
+
     def command(self, *arguments: str) -> list[str]:
         return [
             *self.program, "--name", self.name, "--cluster", self.cluster, "--bind", "127.0.0.1", "--port", str(self.port),
@@ -56,6 +65,9 @@ class Node:
 
     async def start(self, *arguments: str, env: Mapping[str, str] | None = None) -> None:
         """Start the process. Use `ready` to wait until it serves."""
+        if locked.ENABLED:
+            env = {**locked.SETTINGS, **(env or {})}
+        locked.tokens[self.port] = locked.tokens[self.ui_port] = lambda: self.token
         self._process = await processes.start(self.command(*arguments), self._work / "logs", name=self.name, env=env)
 
     async def ready(self, *, timeout: float = 20 * SECOND) -> None:
@@ -155,6 +167,19 @@ class Cluster:
             await node.ready(timeout=timeout)
         await processes.until(seen, "every node sees every node, and enough of them vote", timeout=timeout)
 
+    async def use_token(self) -> None:
+        """Create an admin token, and use it from now on, as a program on another machine would."""
+        status, created = await self.nodes[0].post("/tokens", {"name": "tests", "scope": "admin"})
+        assert status == 201, created
+        for node in self.nodes:
+            node.cluster_token = created["token"]
+
+        async def is_accepted() -> bool:
+            answers = [(await node.get("/access"))[1] for node in self.nodes]
+            return all(access["locked"] and access["scope"] == "admin" for access in answers)
+
+        await processes.until(is_accepted, "every node is locked and accepts the token")
+
     async def tasks(self, ids: list[str], *, by: Node | None = None) -> list[dict[str, Any]]:
         node = by or self.living()[0]
         status, body = await node.get(f"/tasks?limit=1000&ids={','.join(ids)}")
@@ -216,6 +241,8 @@ async def cluster(
             await node.start("--slots", str(slots), *known, *arguments, env=env)
         made = Cluster(nodes)
         await made.whole()
+        if locked.ENABLED:
+            await made.use_token()
         yield made
     finally:
         await asyncio.gather(*(node.stop() for node in nodes if node._process is not None))
