@@ -50,6 +50,7 @@ from ariacluster.protocol.resources import (
     BulkResult,
     ClusterResource,
     HistoryEntry,
+    InvitationResource,
     LiveResource,
     NodeResource,
     RecoveryResource,
@@ -260,9 +261,14 @@ class NodeClient:
     async def cluster(self) -> ClusterResource:
         return await self._transport.read(routes.CLUSTER, ClusterResource)
 
-    async def merge(self, into: str = "") -> ClusterResource:
-        """Merge the cluster into another one with the same name, given by the start of its id. Returns after the merge."""
-        return await self._change_cluster(routes.CLUSTER_MERGE, MergeRequest(into=into))
+    async def invite(self) -> InvitationResource:
+        """Create an invitation for one machine."""
+        response = await self._transport.call("POST", routes.CLUSTER_INVITATIONS, idempotent=False)
+        return self._transport.decode(response, InvitationResource)
+
+    async def merge(self, into: str = "", *, code: str = "", members: list[str] | None = None) -> ClusterResource:
+        """Merge the cluster into another one with the same name; see `MergeRequest`. Returns after the merge."""
+        return await self._change_cluster(routes.CLUSTER_MERGE, MergeRequest(into=into, code=code, members=members))
 
     async def recovery(self) -> RecoveryResource:
         """Return the consequences of `recover`, and the code that confirms it."""

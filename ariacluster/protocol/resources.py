@@ -433,6 +433,14 @@ class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):
     nodes: list[str]
 
 
+class InvitationResource(msgspec.Struct, frozen=True, kw_only=True):
+    """An invitation for one machine: run `command` there. It contains `code`, which a merge takes by itself."""
+
+    command: str
+    code: str
+    expires_at: datetime
+
+
 class RecoveryResource(msgspec.Struct, frozen=True, kw_only=True):
     """The effects of `POST /cluster/recover`, in sentences for the user. `confirm`: value that the request must
     contain."""

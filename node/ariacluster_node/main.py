@@ -49,6 +49,10 @@ def up(
     data: Annotated[str | None, typer.Option(help=config.help_text("data"), metavar="FOLDER")] = None,
     dir: Annotated[str | None, typer.Option(help=config.help_text("dir"), metavar="FOLDER")] = None,
     join: Annotated[list[str] | None, typer.Option(help=config.help_text("join"), metavar="HOST[:PORT]")] = None,
+    password_file: Annotated[str | None, typer.Option(help=config.help_text("password_file"), metavar="FILE")] = None,
+    join_secret_file: Annotated[
+        str | None, typer.Option(help=config.help_text("join_secret_file"), metavar="FILE")
+    ] = None,
     allow_host: Annotated[list[str] | None, typer.Option(help=config.help_text("allow_host"), metavar="NAME")] = None,
     allow_network: Annotated[
         list[str] | None, typer.Option(help=config.help_text("allow_network"), metavar="NETWORK")

@@ -207,7 +207,7 @@ class Node:
             self._cleanup.enter_context(local_nodes.marked(settings.cluster, port))
         self._peer_addresses = PeerAddresses(
             lambda: self._wiring.local_node.member.address,
-            settings.join,
+            settings.join_codes,
             partial(_neighbors, settings.cluster),
             partial(local_nodes.is_marked, settings.cluster),
         )

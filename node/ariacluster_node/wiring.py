@@ -33,6 +33,7 @@ from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.data_folder import DataFolder, Permission
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes, Discovery
 from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
@@ -208,8 +209,10 @@ class Wiring:
             adapters.peer_tls,
             current_address=adapters.current_address,
             current_kind=adapters.current_kind,
-            invited=bool(settings.join),
+            invited=settings.only_joins,
+            expects_lock=any([settings.password, settings.join_secret, *settings.join_codes.values()]),
         )
+        self.join_requests = JoinRequests(self.local_node, replica, self.discovered, clock, settings.join_secret)
         self.home_networks = HomeNetworks(
             self.local_node,
             replica,
@@ -224,9 +227,8 @@ class Wiring:
             self.discovered,
             adapters.peer_client,
             clock,
-            multicast=settings.mdns,
+            settings,
             before_first_cluster=self.home_networks.record_first,
-            invited_by=tuple(settings.join),
         )
         self.standalone = Standalone(replica, self.local_node, adapters.data_folder)
         self.cluster_merge = ClusterMerge(
@@ -315,6 +317,7 @@ class Wiring:
             cluster_status=self.cluster_status,
             replica=replica,
             local_node=local_node,
+            join_requests=self.join_requests,
             cluster_merge=self.cluster_merge,
             home_networks=self.home_networks,
             heartbeats=self.heartbeats,

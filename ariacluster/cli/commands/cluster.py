@@ -11,8 +11,15 @@ from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.client.address import normalize
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import InvalidInput, NotFound
-from ariacluster.protocol.resources import ClusterResource
+from ariacluster.protocol.resources import ClusterResource, NodeResource
 from ariacluster.units import plural
+
+CodeOption = Annotated[
+    str,
+    typer.Option(
+        "--code", metavar="CODE", help="For locked clusters: the code from `cluster invite` in the other one."
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -24,6 +31,7 @@ def add_to(app: typer.Typer) -> None:
     clusters = group("cluster", "Show, merge or recover the cluster, or change its leader.", examples)
     app.add_typer(clusters)
     command(clusters, "status", examples=["ariacluster cluster status", "ariacluster cluster status -o json"])(status)
+    command(clusters, "invite", examples=["ariacluster cluster invite"])(invite)
     merge_examples = ["ariacluster cluster merge", "ariacluster cluster merge 3f5512ba --yes"]
     command(clusters, "merge", examples=merge_examples)(merge)
     transfer_examples = ["ariacluster cluster transfer", "ariacluster cluster transfer --to nas"]
@@ -40,6 +48,17 @@ async def status(invocation: Invocation) -> None:
         _show(invocation, await client.cluster())
 
 
+async def invite(invocation: Invocation) -> None:
+    """Print the command that lets one more machine join. It works once, within an hour."""
+    async with invocation.client() as client:
+        invitation = await client.invite()
+    if invocation.output.for_people:
+        invocation.output.note("Run this on the new machine. It works once, within an hour:")
+        invocation.output.lines([invitation.command])
+    else:
+        invocation.output.document(invitation)
+
+
 async def merge(
     invocation: Invocation,
     into: Annotated[
@@ -50,6 +69,7 @@ async def merge(
             autocompletion=complete_clusters,
         ),
     ] = "",
+    code: CodeOption = "",
     yes: YesOption = False,
 ) -> None:
     """Merge this cluster, with all its nodes and tasks, into another one with the same name. Running downloads continue."""
@@ -62,13 +82,14 @@ async def merge(
             raise InvalidInput(f"Several clusters match: {', '.join(other.id for other in matches)}.", field="cluster")
         [other] = matches
         target = f"cluster {other.id} ({', '.join(other.nodes)})"
-        _confirm_merge(invocation, own, target, yes)
-        _show(invocation, await client.merge(other.id))
+        members = _confirm_merge(invocation, own, await client.nodes(), target, yes)
+        _show(invocation, await client.merge(other.id, code=code, members=members))
 
 
 async def join(
     invocation: Invocation,
     address: Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the other cluster.")],
+    code: CodeOption = "",
     yes: YesOption = False,
 ) -> None:
     """Merge this cluster, with all its nodes and tasks, into the cluster of another node. Running downloads continue.
@@ -85,9 +106,9 @@ async def join(
             invocation.output.note("Both nodes are already in this cluster.")
         else:
             target = f"cluster {other.id} ({other.name}, {plural(other.members, 'member')})"
-            _confirm_merge(invocation, own, target, yes)
+            members = _confirm_merge(invocation, own, await client.nodes(), target, yes)
             try:
-                own = await client.merge(other.id)
+                own = await client.merge(other.id, code=code, members=members)
             except NotFound as error:
                 hint = f"{error.detail} If multicast is blocked, start the nodes with `--join {address}`."
                 raise NotFound(hint, field=error.field) from None
@@ -125,12 +146,17 @@ async def home(
         _show(invocation, await client.set_home(not forget))
 
 
-def _confirm_merge(invocation: Invocation, own: ClusterResource, target: str, yes: bool) -> None:
+def _confirm_merge(
+    invocation: Invocation, own: ClusterResource, nodes: list[NodeResource], target: str, yes: bool
+) -> list[str]:
+    """Return the ids of the nodes that the user has agreed to."""
     sentences = [
         f"Cluster {own.id} ({plural(own.members, 'member')}) will be merged into {target}.",
+        f"These nodes get full access there: {', '.join(f'{node.name} ({node.address})' for node in nodes)}.",
         "Its tasks move along. Running downloads continue.",
     ]
     confirm_or_exit(invocation.output, sentences, "Merge them?", yes)
+    return [node.id for node in nodes]
 
 
 def _show(invocation: Invocation, cluster: ClusterResource) -> None:

@@ -36,6 +36,12 @@ async def join(_: web.Request) -> web.Response:
     raise Conflict("cluster.already_joined", path=paths.CLUSTER_MERGE)
 
 
+@routes.operation("post", paths.CLUSTER_INVITATIONS, "Invite a machine", resources.InvitationResource)
+async def invite(request: web.Request) -> web.Response:
+    services = await write_services(request)
+    return json_response(await services.join_requests.invite())
+
+
 @routes.operation(
     "post",
     paths.CLUSTER_TRANSFER,
@@ -63,7 +69,9 @@ async def transfer(request: web.Request) -> web.Response:
 )
 async def merge(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
-    await services.cluster_merge.merge((await parse_body(request, MergeRequest)).into)
+    body = await parse_body(request, MergeRequest)
+    code = body.code.rpartition("/")[2]  # users may copy it together with the address
+    await services.cluster_merge.merge(body.into, code, body.members)
     return json_response(services.cluster_status.cluster())
 
 

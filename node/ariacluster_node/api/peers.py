@@ -45,13 +45,18 @@ def add_routes(app: web.Application, documents: Documents, transfers: TransferSe
     app.add_routes(routes)
 
 
+@routes.get(paths.PEER_JOIN)
+async def certificate(request: web.Request) -> web.Response:
+    return web.Response(body=request.app[SERVICES].local_node.member.certificate)
+
+
 @routes.post(paths.PEER_JOIN)
 async def join(request: web.Request) -> web.Response:
-    """Return the cluster's id, key and addresses. The cluster is open: every machine on the LAN may join."""
+    """Admit a node, or tell a member who the others are."""
     services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
     if await services.home_networks.is_private():  # a second node on this machine would pass the key on
         raise Forbidden("security.private")
-    return json_response(await services.local_node.admit(join_request))
+    return json_response(await services.join_requests.answer(join_request))
 
 
 @routes.post(paths.PEER_NODES)

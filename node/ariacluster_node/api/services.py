@@ -6,6 +6,7 @@ from aiohttp import web
 
 from ariacluster_node.api.request_parsing import bool_param
 from ariacluster_node.cluster.home_networks import HomeNetworks
+from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.cluster.leadership_transfer import LeadershipTransfer
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
@@ -34,6 +35,7 @@ class Services:
     cluster_status: ClusterStatus
     replica: Replica
     local_node: LocalNode
+    join_requests: JoinRequests
     cluster_merge: ClusterMerge
     home_networks: HomeNetworks
     heartbeats: Heartbeats

@@ -6,15 +6,18 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
+from ariacluster.domain.errors import AriaClusterError, ConfigError, Forbidden, NoLeader, StartFailed
 from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
+from ariacluster_node.cluster.join_proofs import Channel, join_key
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.state.commands import COMMAND_VERSION
+from ariacluster_node.system.access import Access, Lock
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.node_info import JoinRequest, Membership
+from ariacluster_node.system.config import Settings
+from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership
+from ariacluster_node.system.passwords import create_lock
 
 log = structlog.get_logger()
 
@@ -36,8 +39,7 @@ LEADERLESS_S = 10.0
 
 
 class Bootstrap:
-    """Joins or creates a cluster. `invited_by`: API addresses to join instead of listening. `before_first_cluster` is
-    awaited just before a new node becomes a member."""
+    """Joins or creates a cluster. `before_first_cluster` is awaited just before a new node becomes a member."""
 
     def __init__(
         self,
@@ -45,18 +47,17 @@ class Bootstrap:
         discovered: DiscoveredNodes,
         peer_client: PeerClient,
         clock: Clock,
+        settings: Settings,
         *,
-        multicast: bool,
         before_first_cluster: Callable[[], Awaitable[None]],
-        invited_by: tuple[str, ...] = (),
     ) -> None:
         self._local_node = local_node
         self._discovered = discovered
         self._peer_client = peer_client
         self._clock = clock
-        self._multicast = multicast
+        self._settings = settings
         self._before_first_cluster = before_first_cluster
-        self.invited_by = invited_by
+        self.invited_by = settings.join_codes
         self.waiting_for = ""
         """A message about what keeps this node from joining a cluster; empty if nothing does."""
         self._logged: dict[str, str] = {}
@@ -65,10 +66,16 @@ class Bootstrap:
         self._leaderless_since: float | None = None
 
     async def run(self) -> Membership:
-        """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running."""
+        """Return this node's cluster. May wait for other nodes. Raises `StartFailed` if a copy of this node is running,
+        or if its invitation is refused."""
         if (known := self._local_node.membership) is not None:
             await self._reject_copies(known)
             log.info("rejoining cluster", cluster=known.cluster_id, peers=len(known.peers))
+            if self._settings.password and known.access.lock is None:
+                log.warning(
+                    "cluster is open: a password in the settings only locks a new one",
+                    hint="run `ariacluster cluster lock`",
+                )
             return known
         membership = await (self._join_invited() if self.invited_by else self._join_or_create())
         await self._before_first_cluster()
@@ -77,31 +84,48 @@ class Bootstrap:
         return membership
 
     async def request_join(
-        self, api_address: str, *, from_cluster: str = "", disconnected: bool = False
-    ) -> Membership | None:
-        """Ask a node to admit this one. If it refuses, log the reason and return None."""
-        me = self._local_node.member
-        join_request = JoinRequest(
-            node_id=me.id,
-            node_name=me.name,
-            cluster_name=self._local_node.cluster_name,
-            version=me.version,
-            from_cluster=from_cluster,
-            disconnected=disconnected,
-            command_version=COMMAND_VERSION,
-        )
+        self, api_address: str, *, code: str = "", pinned: bool = False, disconnected: bool = False
+    ) -> JoinResponse:
+        """Ask a node to admit this one, with an invitation `code` or else the join secret. `pinned`: only if this node knows
+        its certificate. `disconnected`: see `JoinRequest`.
+
+        Logs and raises the refusal. It is `Forbidden` if either node lacks the credential that the other one requires.
+        """
         try:
-            membership = await self._peer_client.request_join(api_address, join_request)
+            return await self._exchange_proofs(api_address, code, pinned, disconnected)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
             self._report_wait(api_address, message("join.waiting", address=api_address, reason=error.message))
+            if isinstance(error, Forbidden):
+                self._discovered.note_refusal(api_address)
             if isinstance(error, NoLeader) and self._leaderless_since is None:
                 self._leaderless_since = self._clock.monotonic()
-            return None
-        log.info("joining cluster", cluster=membership.cluster_id, api_address=api_address)
-        return membership
+            raise
 
-    def create_membership(self, *, recovered_from: str = "") -> Membership:
+    async def _exchange_proofs(self, api_address: str, code: str, pinned: bool, disconnected: bool) -> JoinResponse:
+        local_node, key = self._local_node, join_key(code or self._settings.join_secret)
+        locked = bool(local_node.access.lock if local_node.membership else self._settings.password)
+        if locked and not (key or pinned):
+            raise Forbidden("join.needs_code")
+        channel = Channel(local_node.member.certificate, await self._peer_client.fetch_certificate(api_address))
+        if pinned and not local_node.peer_tls.member_of(channel.member):
+            raise Forbidden("join.unknown_node", address=api_address)
+        request = JoinRequest(
+            member=local_node.member,
+            cluster_name=local_node.cluster_name,
+            signature=local_node.peer_tls.identity.sign(channel.transcript("request")),
+            proof=channel.prove("request", key),
+            invited=bool(code),
+            locked=locked,
+            from_cluster=local_node.membership.cluster_id if local_node.membership else "",
+            disconnected=disconnected,
+        )
+        response = await self._peer_client.request_join(api_address, channel.member, request)
+        if key and not pinned and not channel.proven_key("response", response.proof, [key]):
+            raise Forbidden("join.unproven", address=api_address)
+        return response
+
+    def create_membership(self, lock: Lock | None, *, recovered_from: str = "") -> Membership:
         """Create a cluster with this node only. `recovered_from`: id of the cluster that it replaces."""
         me = self._local_node.member
         return Membership(
@@ -113,28 +137,45 @@ class Bootstrap:
             created_at=self._clock.now(),
             single_node=not recovered_from,
             recovered_from=recovered_from,
+            access=Access(certificates={me.id: me.certificate}, lock=lock),
         )
+
+    async def _try_join(self, api_address: str, code: str = "") -> Membership | None:
+        try:
+            membership = (await self.request_join(api_address, code=code)).membership
+        except AriaClusterError as error:
+            if code and isinstance(error, Forbidden):
+                raise ConfigError(error.message, field="join") from None
+            return None
+        log.info("joining cluster", cluster=membership.cluster_id, api_address=api_address)
+        return membership
 
     async def _join_invited(self) -> Membership:
         while True:
-            for api_address in self.invited_by:
-                if membership := await self.request_join(api_address):
+            for api_address, code in self.invited_by.items():
+                if membership := await self._try_join(api_address, code):
                     return membership
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _join_or_create(self) -> Membership:
-        if not self._multicast:
-            return self._create_cluster()
+        if not self._settings.mdns:
+            return await self._create_cluster()
         await asyncio.sleep(LISTEN_S + secrets.randbelow(1000) / 1000 * LISTEN_S / 2)
         contacted: set[str] = set()
         while True:
-            nodes = [info for info in self._discovered.nodes() if info.cluster_name == self._local_node.cluster_name]
-            match cluster_choice.decide(self._local_node.member.id, self._local_node.cluster_name, nodes):
+            name = self._local_node.cluster_name
+            nodes = [info for info in self._discovered.joinable_nodes() if info.cluster_name == name]
+            was_refused = any(info.cluster_name == name and info not in nodes for info in self._discovered.nodes())
+            match cluster_choice.decide(self._local_node.member.id, name, nodes):
+                case cluster_choice.CreateCluster() if was_refused and not self._settings.password:
+                    self._report_wait("refused", self.waiting_for)
+                case cluster_choice.CreateCluster() if self._settings.only_joins:
+                    self._report_wait("secret", "join.waiting_for_locked")
                 case cluster_choice.CreateCluster():
                     # Create a cluster only if the nodes found don't know others that this node missed.
                     uncontacted = [info.api_address for info in nodes if info.api_address not in contacted]
                     if not uncontacted:
-                        return self._create_cluster()
+                        return await self._create_cluster()
                     contacted.update(uncontacted)
                     await self._discovered.exchange_nodes(uncontacted)
                     continue
@@ -143,15 +184,20 @@ class Bootstrap:
                     self._report_wait("wait", message("join.waiting_for_creator", node=target))
                 case cluster_choice.Join(members):
                     for node in members:
-                        if membership := await self.request_join(node.api_address):
+                        if membership := await self._try_join(node.api_address):
                             return membership
                     since = self._leaderless_since
-                    if since is not None and self._clock.monotonic() - since >= LEADERLESS_S:
-                        return self._create_cluster()
+                    if (
+                        since is not None
+                        and self._clock.monotonic() - since >= LEADERLESS_S
+                        and not self._settings.only_joins
+                    ):
+                        return await self._create_cluster()
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _create_cluster(self) -> Membership:
-        membership = self.create_membership()
+    async def _create_cluster(self) -> Membership:
+        password = self._settings.password
+        membership = self.create_membership(await asyncio.to_thread(create_lock, password) if password else None)
         log.info("creating cluster", cluster=membership.cluster_id, name=self._local_node.cluster_name)
         return membership
 

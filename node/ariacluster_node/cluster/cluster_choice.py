@@ -3,20 +3,10 @@
 Nodes announce themselves over mDNS, this module decides, and Raft records the result.
 """
 
-import hmac
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from ariacluster_node.system.node_info import NodeInfo
-
-
-def successor_proof(key: str, old: str, new: str) -> str:
-    """Return a proof that a member of the cluster `old` moved to the cluster `new`.
-
-    `key` (hex) is the key of the old cluster. Any node can claim to be the successor of a cluster; members follow only
-    one that can present this proof.
-    """
-    return hmac.new(bytes.fromhex(key), f"ariacluster successor 1\n{old}\n{new}".encode(), "sha256").hexdigest()
 
 
 class Join(NamedTuple):
@@ -61,8 +51,7 @@ def cluster_to_join(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
 
 
 def recovered_cluster(own: NodeInfo, nodes: Iterable[NodeInfo]) -> Join | None:
-    """Return the cluster that claims to have been recovered from this one, if any. Ask for its proof before you join
-    it."""
+    """Return the cluster that claims to have been recovered from this one, if any. Believe only a pinned member."""
     successors = [n for n in nodes if n.recovered_from == own.cluster_id and n.cluster_id not in ("", own.cluster_id)]
     return Join(_nodes_of(successors, min(successors, key=_rank).cluster_id)) if successors else None
 

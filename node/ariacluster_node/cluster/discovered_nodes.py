@@ -72,6 +72,7 @@ class DiscoveredNodes:
         self._reported: dict[tuple[str, str], _Sighting] = {}
         self._own_reports: dict[str, _Sighting] = {}  # sent by the nodes themselves
         self._announced: dict[str, _Sighting] = {}  # announcements, and when each was first seen
+        self._refused_at: dict[str, float] = {}  # by API address
         self.only: Container[str] | None = None
         """API addresses of the only nodes that a private node considers and talks to; None for all."""
 
@@ -83,6 +84,17 @@ class DiscoveredNodes:
     def nodes(self) -> list[NodeInfo]:
         """Return the other nodes, sorted by id; see `only`."""
         return self.all_nodes(self._is_considered)
+
+    def joinable_nodes(self) -> list[NodeInfo]:
+        """Return `nodes` without those that have recently refused this node's credentials, or lacked their own."""
+        since = self._clock.monotonic() - EXPIRE_S
+        self._refused_at = {address: at for address, at in self._refused_at.items() if at > since}
+        return [node for node in self.nodes() if node.api_address not in self._refused_at]
+
+    def note_refusal(self, api_address: str) -> None:
+        """Leave that node out of `joinable_nodes` for a while."""
+        if len(self._refused_at) < MAX_NODES:
+            self._refused_at[api_address] = self._clock.monotonic()
 
     def _is_considered(self, api_address: str) -> bool:
         return self.only is None or api_address in self.only

@@ -1,4 +1,4 @@
-"""This node's membership: register, admit other nodes, and keep track of leader and addresses."""
+"""This node's membership: register, and keep track of the leader, the members and the lock."""
 
 import asyncio
 import secrets
@@ -8,18 +8,18 @@ from typing import Any
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, Conflict, NoLeader, NotReady, StartFailed, UnknownOutcome
+from ariacluster.domain.errors import AriaClusterError, NoLeader, StartFailed
 from ariacluster.domain.member import MachineKind, Member, host_port
-from ariacluster_node.cluster.cluster_choice import cluster_to_join, successor_proof
 from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.raft.interface import ConsensusStatus
-from ariacluster_node.state.commands import Register
+from ariacluster_node.state.commands import Register, SetLock
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.access import Access
 from ariacluster_node.system.concurrency import WakeEvent, until_next
-from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.node_info import Membership, NodeInfo
+from ariacluster_node.system.passwords import create_lock
 from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
@@ -30,16 +30,13 @@ POLL_INTERVAL_S = 1.0
 ADDRESS_INTERVAL_S = 5.0
 """Seconds between checks of this machine's address and kind."""
 
-ADMISSION_TIMEOUT_S = 1.5
-"""Time for the majority to confirm an admission: longer than an election, shorter than the other node waits."""
-
 RETRY_DELAY_S = 0.5
 """Seconds between attempts to register."""
 
 
 class LocalNode:
     """This node as a member. `membership` is None while it isn't in a cluster. `current_address` returns the machine's
-    address, and `current_kind` its kind; None if it can't change."""
+    address, and `current_kind` its kind; None if it can't change. `expects_lock`: refuse clients until it has a cluster."""
 
     def __init__(
         self,
@@ -54,6 +51,7 @@ class LocalNode:
         current_address: Callable[[], Awaitable[str]] | None = None,
         current_kind: Callable[[], MachineKind] | None = None,
         invited: bool = False,
+        expects_lock: bool = False,
     ) -> None:
         self.member = member
         self.run_id = secrets.token_hex(8)
@@ -72,13 +70,13 @@ class LocalNode:
         self._record_changed = WakeEvent()
         self._invited = invited
         self._known_addresses: dict[tuple[str, str], str] = {}  # by node and source (state or LAN)
-        self._registered = False
-        self._was_removed = False
+        self.has_registered = False
+        """Whether this node has registered in its cluster since it started."""
         self._last_leader: str | None = None
         self._unsaved_reason = ""
         self._wake = WakeEvent()
         self.peer_tls = peer_tls
-        self.access = membership.access if membership else Access()
+        self.access = membership.access if membership else Access(lock=create_lock(None) if expects_lock else None)
         """The members and the lock that this node enforces: the newest that it has seen. The state won't do, because it
         passes through older ones while the log is replayed."""
         self._access_watchers: list[Callable[[], None]] = []
@@ -103,7 +101,14 @@ class LocalNode:
 
     async def save_access(self) -> None:
         """Return once `access` is on the disk. Raises `StartFailed` if it can't be written."""
-        await self._update_membership()
+        await self.update_membership()
+
+    def learn(self, membership: Membership) -> None:
+        """Take over a pinned member's view of this cluster, if it is newer than this node's."""
+        if membership.access.version > self.access.version:
+            for node in membership.peers.keys() - self.access.certificates.keys() - {self.member.id}:
+                self._replica.consensus.set_address(node, membership.peers[node])
+            self._enforce(membership.access)
 
     def _enforce(self, access: Access) -> None:
         self.access = access
@@ -112,7 +117,7 @@ class LocalNode:
         for watcher in self._access_watchers:
             watcher()
 
-    async def _update_membership(self, **changes: Any) -> None:
+    async def update_membership(self, **changes: Any) -> None:
         """Change the membership, and save it with the current `access`."""
         async with self._save_lock:
             assert self.membership is not None
@@ -123,7 +128,7 @@ class LocalNode:
 
     async def register(self) -> None:
         """Wait until this node has caught up, then add it to the state."""
-        self._registered = False
+        self.has_registered = False
         self._known_addresses.clear()
         changed = WakeEvent()
         self._replica.consensus.on_change(changed)
@@ -137,11 +142,15 @@ class LocalNode:
             await self._data_folder.record_log(self.membership.cluster_id)
         while not self._is_registered():
             try:
-                await self._replica.change(Register(self.member))
+                if self.access.lock and not self._replica.committed.members:
+                    # One entry, so that the state of a cluster that starts locked is never open.
+                    await self._replica.propose([Register(self.member), SetLock(self.access.lock, expected_version=1)])
+                else:
+                    await self._replica.change(Register(self.member))
             except AriaClusterError as error:
                 last_reason = self._log_once(last_reason, error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
-        self._registered = True
+        self.has_registered = True
 
     @property
     def is_joining(self) -> bool:
@@ -149,7 +158,7 @@ class LocalNode:
         failure."""
         status, members, me = self._replica.status, self._replica.committed.members, self.member.id
         if status is None or me not in members:
-            return not self._registered
+            return not self.has_registered
         if members[me].vote_released:
             return True
         # A machine that sleeps may be gone long before it counts as lost.
@@ -166,69 +175,6 @@ class LocalNode:
         if last_reason != reason:
             log.info("join pending", reason=reason)
         return reason
-
-    # -- admit nodes ----------------------------------------------------------------------------------------------
-
-    async def admit(self, join_request: JoinRequest) -> Membership:
-        """Return what a node needs to join; it then connects as a learner. An open cluster admits every node that asks for it
-        by name, but only with a majority: otherwise that node would give up its own cluster and get nothing for it."""
-        if self.membership is None:
-            raise NotReady("cluster.not_joined")
-        self._check_admission(join_request, self.membership)
-        await self._confirm_majority()
-        self._check_admission(join_request, self.membership)  # a merge may have begun meanwhile
-        if self.membership.single_node:
-            if better := cluster_to_join(self.announcement(), self._discovered.nodes()):
-                raise NotReady("join.redirect", node=better.nodes[0].node_name)
-            # Save this before the other node gets the key. Otherwise this node could restart and leave it for another cluster.
-            await self._update_membership(single_node=False)
-        key = self.membership.former.get(join_request.from_cluster)
-        return msgspec.structs.replace(
-            self.membership,
-            former={},
-            proof=successor_proof(key, join_request.from_cluster, self.membership.cluster_id) if key else "",
-            peers={**self.membership.peers, self.member.id: self.member.raft_address},
-            api_addresses={**self.membership.api_addresses, self.member.id: self.member.api_address},
-        )
-
-    async def _confirm_majority(self) -> None:
-        try:
-            await self._replica.consensus.barrier(timeout=ADMISSION_TIMEOUT_S)
-        except (NoLeader, UnknownOutcome):
-            raise NoLeader("join.no_majority", node=self.member.name) from None
-
-    def _check_admission(self, join_request: JoinRequest, membership: Membership) -> None:
-        if join_request.cluster_name != self.cluster_name:
-            raise Conflict("join.other_name", name=self.cluster_name, field="cluster_name")
-        if self.leaving or self._replica.state.successor is not None:
-            raise NotReady("cluster.merging")
-        if join_request.command_version < self._replica.state.command_version:
-            raise Conflict(
-                "join.too_old",
-                version=join_request.version,
-                node=join_request.node_name,
-                needed=self._replica.state.command_version,
-                field="version",
-            )
-        predecessors = {membership.recovered_from, *self._replica.state.merged_clusters}
-        from_predecessor = join_request.from_cluster and join_request.from_cluster in predecessors
-        if join_request.from_cluster and not self._replica.ready:
-            raise NotReady("cluster.catching_up")
-        if join_request.disconnected and not from_predecessor:
-            raise Conflict("join.not_successor", field="from_cluster")
-        if self._is_known_id(join_request.node_id) and not from_predecessor:
-            # Members remember their cluster and don't ask. This node has a copy of a member's data folder, or has lost
-            # its log and with it its votes.
-            raise Conflict("join.duplicate_id", id=join_request.node_id, field="node_id")
-
-    def _is_known_id(self, node: str) -> bool:
-        status = self._replica.status
-        if node == self.member.id or node in self._replica.state.members:
-            return True
-        if status is None:
-            return False
-        connected = {follower.node for follower in self._replica.consensus.followers() if follower.connected}
-        return node in status.voters or node in connected
 
     # -- leader and addresses -------------------------------------------------------------------------------------
 
@@ -311,8 +257,6 @@ class LocalNode:
             if status is not None:
                 self._log_leader(status)
                 self._connect_peers()
-                if status.ready:
-                    self._log_if_removed()
                 await self._save_changes(self._current_addresses() if status.ready else {})
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))
@@ -344,12 +288,6 @@ class LocalNode:
                 self._known_addresses[node, source] = address
                 self._replica.consensus.set_address(node, address)
 
-    def _log_if_removed(self) -> None:
-        removed = self._registered and self.member.id not in self._replica.committed.members
-        if removed and not self._was_removed:
-            log.warning("node was removed from the cluster", hint="stop it; it joins again if you restart it")
-        self._was_removed = removed
-
     def _current_addresses(self) -> dict[str, Any]:
         """Return the fields of the membership that follow from the members."""
         members = self._replica.state.members
@@ -371,7 +309,7 @@ class LocalNode:
 
     async def _save_changes(self, changes: dict[str, Any]) -> None:
         try:
-            await self._update_membership(**changes)
+            await self.update_membership(**changes)
         except StartFailed as error:
             # The file is only needed at the next start, and the next check tries again.
             if self._unsaved_reason != error.detail:
@@ -390,7 +328,7 @@ class LocalNode:
             await self._record_changed.wait(until_next(ADDRESS_INTERVAL_S))
             await self._observe_machine()
             known = self._replica.committed.members.get(self.member.id)
-            if known is None or not self._registered or self._is_suspending:
+            if known is None or not self.has_registered or self._is_suspending:
                 continue
             # The marker may have changed since the start, and then `SetFolder` has recorded it.
             self.member = msgspec.structs.replace(self.member, folder_marker=known.folder_marker)

@@ -13,17 +13,28 @@ until the import is done, because its tasks aren't in the new state yet.
 """
 
 import asyncio
-import hmac
+import contextlib
 from collections.abc import Awaitable, Callable, Collection
 from itertools import islice
 
 import msgspec
 import structlog
 
-from ariacluster.domain.errors import AriaClusterError, ClusterMerging, Conflict, InvalidInput, NotFound, NotReady
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    ClusterMerging,
+    Conflict,
+    Forbidden,
+    InvalidInput,
+    NotFound,
+    NotReady,
+    Unavailable,
+    UnknownOutcome,
+)
+from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import Bootstrap
-from ariacluster_node.cluster.cluster_choice import Join, successor_proof
+from ariacluster_node.cluster.cluster_choice import Join
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
@@ -33,9 +44,11 @@ from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refu
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.merge_rules import export_commands, without_history
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.access import Access
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
 from ariacluster_node.system.node_info import Membership, NodeInfo
+from ariacluster_node.system.passwords import create_lock
 
 log = structlog.get_logger()
 
@@ -101,6 +114,11 @@ class ClusterMerge:
         self._logged_clusters: frozenset[str] = frozenset()
         self._unproven: dict[str, float] = {}
         """Clusters that claimed to be this one's successor without proof, and when."""
+        self._invitations = {address: code for address, code in bootstrap.invited_by.items() if code}
+        """The codes of `--join` that are yet to be tried, by address."""
+        if local_node.membership is None:
+            self._invitations.clear()  # the bootstrap uses them
+        self._moves_alone = False
 
     # -- find the target ------------------------------------------------------------------------------------------
 
@@ -108,7 +126,7 @@ class ClusterMerge:
         """Wait until this node has to leave its cluster. Return the membership in the next one."""
         self._target = asyncio.get_running_loop().create_future()
         self._others_seen_at = self._leaderless_since = None
-        self._local_node.leaving = False
+        self._local_node.leaving = self._moves_alone = False
         while not self._target.done():
             if (into := await self._find_target()) and not self._target.done():
                 self._target.set_result(into)
@@ -124,7 +142,9 @@ class ClusterMerge:
         self._log_other_clusters()
         now = self._clock.monotonic()
         if status.leader is not None:
-            self._leaderless_since = None
+            self._leaderless_since, self._bootstrap.waiting_for = None, ""
+            if self._local_node.has_registered and (into := await self._accept_invitation(own)):
+                return into
             await self._contact_invited(own, now)
             await self._contact_missing(own, status.missing, now)
             return await self._find_better_cluster(own, now)
@@ -132,8 +152,62 @@ class ClusterMerge:
             self._leaderless_since = now
         if now - max(self._leaderless_since, self._asked_at) >= LEADERLESS_S:
             self._asked_at = now
-            return await self._find_successor(own)
+            into = await self._accept_invitation(own) or await self._find_successor(own)
+            if into is None:
+                await self._ask_members(own)
+            return into
         return None
+
+    async def _accept_invitation(self, own: Membership) -> Membership | None:
+        """Use an invitation of `--join` although this node has a cluster. Return the other cluster, if it is another one.
+
+        The invitation is for this machine. The other members stay behind, because strangers may be among them."""
+        if self._invitations and self._replica.has_leader and len(self._replica.state.members) > 1:
+            for node in await self._discovered.exchange_nodes(self._invitations):
+                if node.cluster_id != own.cluster_id:
+                    log.warning(
+                        "invitation not used: this node has other members",
+                        hint="run `ariacluster cluster merge --code CODE`",
+                    )
+            self._invitations.clear()
+        for api_address, code in list(self._invitations.items()):
+            try:
+                into = (await self._bootstrap.request_join(api_address, code=code)).membership
+            except (Unavailable, UnknownOutcome):
+                continue
+            except AriaClusterError as error:
+                log.warning("invitation not used", reason=error.detail)
+                del self._invitations[api_address]
+                continue
+            del self._invitations[api_address]
+            if into.cluster_id != own.cluster_id:
+                self._local_node.leaving = self._moves_alone = True
+                return into
+            self._local_node.learn(into)
+        return None
+
+    async def _ask_members(self, own: Membership) -> None:
+        """Ask for the current members: the leader may have joined while this node was away. A node that was removed learns
+        it here, and asks to join again only after a restart."""
+        local_node, bootstrap = self._local_node, self._bootstrap
+
+        async def ask(node: NodeInfo) -> str:
+            try:
+                response = await bootstrap.request_join(
+                    node.api_address, pinned=True, disconnected=local_node.has_registered
+                )
+            except AriaClusterError as error:
+                return error.message if isinstance(error, Forbidden) else ""
+            if response.membership.cluster_id == own.cluster_id:
+                local_node.learn(response.membership)
+            return ""
+
+        nodes = [node for node in self._discovered.nodes() if node.cluster_id == own.cluster_id]
+        known = [node for node in nodes if node.node_id in local_node.access.certificates]
+        refusal = max(await asyncio.gather(*map(ask, known or nodes[:1])), default="")
+        if refusal and refusal != bootstrap.waiting_for:
+            log.warning("node can't return to its cluster", reason=to_text(refusal))
+        bootstrap.waiting_for = refusal
 
     async def _contact_invited(self, own: Membership, now: float) -> None:
         """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
@@ -152,7 +226,7 @@ class ClusterMerge:
         nodes = self._find_nodes()
         announced = self._local_node.announcement()
         if successors := cluster_choice.recovered_cluster(announced, nodes):
-            if self._replica.is_active_leader and (into := await self._join_successor(successors, own)):
+            if self._replica.is_active_leader and (into := await self._join_successor(successors)):
                 log.info("merging into recovered cluster", cluster=into.cluster_id)
                 await self._propose_merge(into)
             return None
@@ -162,7 +236,7 @@ class ClusterMerge:
         if now - self._asked_at >= QUERY_INTERVAL_S:
             self._asked_at = now
             self._discovered.query()
-        if not cluster_choice.cluster_to_join(announced, nodes):
+        if not cluster_choice.cluster_to_join(announced, self._discovered.joinable_nodes()):
             self._others_seen_at = None
             return None
         if self._others_seen_at is None:
@@ -172,8 +246,10 @@ class ClusterMerge:
             return None
         # A node that this one admits would be left behind. So stop admitting, and check again that this one is still alone.
         self._local_node.leaving = True
-        better = cluster_choice.cluster_to_join(self._local_node.announcement(), self._find_nodes())
-        into = await self._request_join(better, own) if better else None
+        better = cluster_choice.cluster_to_join(self._local_node.announcement(), self._discovered.joinable_nodes())
+        into = None
+        with contextlib.suppress(AriaClusterError):
+            into = await self._request_join(better, own) if better else None
         if into is None or not self._local_node.announcement().single_node:
             self._local_node.leaving = False
             return None
@@ -188,9 +264,9 @@ class ClusterMerge:
         self._discovered.query()
         nodes = self._find_nodes()
         if successors := cluster_choice.recovered_cluster(self._local_node.announcement(), nodes):
-            return await self._join_successor(successors, own)
+            return await self._join_successor(successors)
         for others in cluster_choice.other_clusters(self._local_node.announcement(), nodes):
-            if into := await self._join_successor(Join(others), own, disconnected=True):
+            if into := await self._join_successor(Join(others), disconnected=True):
                 return into
         return None
 
@@ -204,17 +280,21 @@ class ClusterMerge:
             for node in self._discovered.nodes()
         ]
 
-    async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
-        """Ask the successor of this cluster to admit this node. Return None unless it proves to be the successor."""
-        answered = False
+    async def _join_successor(self, target: Join, *, disconnected: bool = False) -> Membership | None:
+        """Ask the successor of this cluster to admit this node. Return None unless a pinned member has moved there.
+
+        In a locked cluster, that member must have known all that this node knows about the lock and the members. Otherwise a
+        stranger could recover the cluster on a node that has missed the lock, and the others would follow."""
+        answered, access = False, self._local_node.access
         for node in target.nodes:
-            membership = await self._request_join(Join((node,)), own, disconnected=disconnected)
-            if membership is None:
+            try:
+                response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
+            except AriaClusterError as error:
+                answered |= isinstance(error, Forbidden)
                 continue
-            answered = True
-            expected = successor_proof(own.key, own.cluster_id, membership.cluster_id)
-            if hmac.compare_digest(membership.proof.encode(), expected.encode()):
-                return msgspec.structs.replace(membership, proof="")
+            answered, version = True, response.left_at_version
+            if version is not None and (access.lock is None or version >= access.version):
+                return response.membership
         if answered:
             self._mark_unproven(target.nodes)
         return None
@@ -232,19 +312,24 @@ class ClusterMerge:
             self._unproven.clear()
         self._unproven[cluster] = self._clock.monotonic()
 
-    async def _request_join(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
+    async def _request_join(self, target: Join, own: Membership, code: str = "") -> Membership:
+        """Return the membership from the first node that admits this one. Raises `Conflict`, with the reason if it is the
+        credential."""
+        reason = message("merge.refused", id=target.nodes[0].cluster_id)
         for node in target.nodes:
-            membership = await self._bootstrap.request_join(
-                node.api_address, from_cluster=own.cluster_id, disconnected=disconnected
-            )
-            if membership is not None and membership.cluster_id != own.cluster_id:
+            try:
+                membership = (await self._bootstrap.request_join(node.api_address, code=code)).membership
+            except AriaClusterError as error:
+                reason = error.message if isinstance(error, Forbidden) else reason
+                continue
+            if membership.cluster_id != own.cluster_id:
                 return membership
-        return None
+        raise Conflict(reason)
 
     async def _propose_merge(self, into: Membership) -> None:
         """End this cluster's log: every member that applies this moves."""
         try:
-            await self._replica.change(MergeInto(into))
+            await self._replica.change(MergeInto(_without_credentials(into)))
         except AriaClusterError as error:
             log.info("merge delayed", reason=error.detail)
 
@@ -265,17 +350,19 @@ class ClusterMerge:
             raise Conflict("merge.several", n=len(found), ids=ids, field="into")
         return found[0]
 
-    async def merge(self, into: str) -> None:
-        """Merge this cluster into another one. Returns once this node has moved."""
+    async def merge(self, into: str, code: str = "", members: Collection[str] | None = None) -> None:
+        """Merge this cluster into another one; see `MergeRequest`. Returns once this node has moved."""
         own = self._local_node.membership
         if own is None or self._target is None:
             raise NotReady("cluster.not_joined")
         nodes = self.find_cluster(into)
-        membership = await self._request_join(Join(nodes), own)
-        if membership is None:
-            raise Conflict("merge.refused", id=nodes[0].cluster_id)
+        await self._replica.catch_up()  # without a majority, this would only use up the invitation
+        current = self._replica.committed.access_version
+        if members is not None and self._replica.committed.members.keys() - members:
+            raise Conflict("refused.access_changed", field="members")
+        membership = await self._request_join(Join(nodes), own, code)
         self._merged.clear()
-        await self._replica.change(MergeInto(msgspec.structs.replace(membership, proof="")))
+        await self._replica.change(MergeInto(_without_credentials(membership), current))
         await self._wait_until_merged()
 
     async def recover(self) -> None:
@@ -287,7 +374,9 @@ class ClusterMerge:
         votes_alone = status is not None and status.voters == (status.me,) and len(replica.state.members) > 1
         if not votes_alone and (replica.has_leader or not (replica.quorum_lost() or replica.standalone)):
             raise Conflict("merge.has_majority")
-        into = self._bootstrap.create_membership(recovered_from=self._local_node.membership.cluster_id)
+        into = self._bootstrap.create_membership(
+            self._local_node.access.lock, recovered_from=self._local_node.membership.cluster_id
+        )
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
         self._target.set_result(into)
@@ -320,7 +409,10 @@ class ClusterMerge:
         """Move to the cluster `into`. The consensus must be stopped."""
         left = self._local_node.membership
         assert left is not None
-        into = msgspec.structs.replace(into, proof="", former={**left.former, left.cluster_id: left.key})
+        predecessors = (
+            {} if self._moves_alone else left.predecessors | {left.cluster_id: self._local_node.access.version}
+        )
+        into = msgspec.structs.replace(into, predecessors=predecessors)
         await self._data_folder.save_pending_import(await self._export_state(left, into))
         await self._local_node.save_membership(into)
         self._replica.import_done = False
@@ -331,6 +423,10 @@ class ClusterMerge:
     async def _export_state(self, left: Membership, into: Membership) -> PendingImport:
         """Return the cluster state with its secrets encrypted for the new cluster."""
         taken = snapshot.take(await self._pack(into))
+        # The state lacks the removals that this node has only heard of.
+        trusted = [self._local_node.member.id] if self._moves_alone else self._local_node.access.certificates
+        if self._moves_alone or self._local_node.access.version > taken.access_version:
+            taken = msgspec.structs.replace(taken, members={n: m for n, m in taken.members.items() if n in trusted})
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
 
@@ -379,6 +475,15 @@ class ClusterMerge:
             except AriaClusterError as error:
                 log.info("state import delayed", reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
+
+
+def _without_credentials(into: Membership) -> Membership:
+    """Return the membership for this cluster's log, which strangers may read if the merge is refused. Nothing opens its lock,
+    and its version is one lower, so that the log of the other cluster brings the real one."""
+    access = into.access
+    if access.lock is None:
+        return into
+    return msgspec.structs.replace(into, access=Access(access.version - 1, access.certificates, create_lock(None)))
 
 
 def _without_history(command: Command) -> Command:

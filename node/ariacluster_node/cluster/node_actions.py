@@ -1,12 +1,15 @@
 """Actions on nodes: drain, set limits, remove."""
 
+import asyncio
+
 import msgspec
 
 from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
 from ariacluster.domain.member import Member
 from ariacluster.protocol.requests import NodePatch
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.state.commands import Drain, SetNodeLimits, Undrain, Unregister
+from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
+from ariacluster_node.state.commands import Drain, SetNodeLimits, SetRemoving, Undrain, Unregister
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
@@ -76,5 +79,25 @@ class NodeActions:
         member = self.find(name_or_id)
         if self._node_status.view(member.id).online and not force:
             raise Conflict("node_error.online", node=member.name)
+        if len(self._replica.state.members) > 1 and self._is_needed(member.id):
+            await self._take_vote(member)
         await self._replica.change(Unregister(member.id))
         return member
+
+    def _is_needed(self, node: str) -> bool:
+        """Return whether the other voters may lack a majority without this node."""
+        status = self._replica.consensus.status()
+        others = [one for one in status.voters if one != node and one not in status.missing]
+        online = sum(one in self._replica.state.members and self._node_status.view(one).online for one in others)
+        return node in status.voters and (node == status.leader or 2 * online <= len(status.voters))
+
+    async def _take_vote(self, member: Member) -> None:
+        """Have the member hand over the lead and its vote. After its removal it couldn't, because nobody talks to it."""
+        await self._replica.change(SetRemoving(member.id, True))
+        try:
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
+                while self._is_needed(member.id):  # noqa: ASYNC110  # no event reports this
+                    await asyncio.sleep(BUSY_INTERVAL_S)
+        except TimeoutError:
+            await self._replica.change(SetRemoving(member.id, False))
+            raise Conflict("node_error.needed", node=member.name) from None

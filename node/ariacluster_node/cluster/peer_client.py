@@ -42,7 +42,7 @@ from ariacluster_node.cluster.peer_messages import (
     peer_token,
 )
 from ariacluster_node.storage.interface import DIGEST_BYTES, Listing
-from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
 
 T = TypeVar("T")
@@ -158,8 +158,11 @@ class PeerClient(Protocol):
     Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers.
     """
 
-    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
-        """Ask a member for the cluster's id, key and addresses."""
+    async def fetch_certificate(self, api_address: str) -> bytes:
+        """Return the certificate (DER) of the node at this address, without checking it."""
+
+    async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
+        """Ask the node with exactly this certificate to admit this one."""
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         """Introduce this node; returns the other node first, then the nodes that it knows."""
@@ -249,14 +252,18 @@ class HttpPeerClient:
             await self._session.close()
             self._session = None
 
-    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
+    async def fetch_certificate(self, api_address: str) -> bytes:
+        return (await self._request("GET", api_address, routes.PEER_JOIN, timeout=JOIN_TIMEOUT, max_bytes=999)).body
+
+    async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
-        membership = _decode(reply.body, Membership, api_address)
+        response = _decode(reply.body, JoinResponse, api_address)
+        membership = response.membership
         # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
         if contains(LOOPBACK, reply.source):
             for address in (*membership.peers.values(), *membership.api_addresses.values())[:MAX_NODES]:
                 self._peer_addresses.accept(reply.source, [address])
-        return membership
+        return response
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)

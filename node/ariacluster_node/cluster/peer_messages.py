@@ -95,7 +95,7 @@ def membership_proofs(membership: Membership, address: str, nonce: str, *, priva
     There is one proof for the key of its cluster and one for each former key, so that members know each other after a recovery
     or a merge. A stranger cannot pass the challenge on, because a proof holds for one address.
     """
-    keys = [bytes.fromhex(key) for key in (membership.key, *membership.former.values())]
+    keys = [bytes.fromhex(key) for key in (membership.key,)]
     return [
         hmac.new(key, f"ariacluster member {peer_token(key, address)} {private} {nonce}".encode(), "sha256").hexdigest()
         for key in keys

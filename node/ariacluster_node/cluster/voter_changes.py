@@ -121,7 +121,7 @@ class VoterChanges:
                 PeerStatus(
                     node=node,
                     voter=node in status.voters,
-                    member=member is not None,
+                    member=member is not None and not member.removing,
                     connected=follower is not None and follower.connected,
                     silent_for=follower.silent_for if follower else voter_selection.REPLACE_S,
                     steady_for=now - self._steady_since.get(node, now),

@@ -144,7 +144,9 @@ class Doctor:
         members = await self._inspect(other_nodes.CHECK, api.members(own.api_address), []) if own.response else []
         announced = multicast.other_nodes(result.announcements, own.id)
         discovered = [node for node in announced if node.cluster_name == self.settings.cluster]
-        known = other_nodes.known_nodes(own.id, discovered, members, own.data.membership, self.settings.join)
+        known = other_nodes.known_nodes(
+            own.id, discovered, members, own.data.membership, list(self.settings.join_codes)
+        )
         probes = await self._inspect(other_nodes.CHECK, other_nodes.probe_nodes(api, known), [])
         return self._evaluate(other_nodes.CHECK, lambda: _evaluate_nodes(probes, result, own))
 

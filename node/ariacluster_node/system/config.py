@@ -17,6 +17,7 @@ from ariacluster.domain.errors import ConfigError, InvalidInput
 from ariacluster.domain.member import DEFAULT_SLOTS
 from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.messages import to_text
+from ariacluster.protocol.access import MIN_PASSWORD_CHARS, check_new_password
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_TLS_PORT, DEFAULT_UI_PORT
 
@@ -36,6 +37,9 @@ TYPE_NAMES = {
 
 NOT_SETTINGS = frozenset({"URL", "CONFIG", "PROG"})
 """`ARIACLUSTER_*` variables that are read elsewhere."""
+
+SECRET_CHARS = {"password": MIN_PASSWORD_CHARS, "join_secret": 32}
+"""The secrets that may come from a file, with their minimum lengths. They have no flag, which every user could read."""
 
 
 def describe(sentence: str) -> msgspec.Meta:
@@ -74,8 +78,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     data: Annotated[str, describe("Folder for the state of this node. Default: the platform's data folder.")] = ""
     dir: Annotated[str, describe("Folder for downloads.")] = "~/Downloads/aria-cluster"
     join: Annotated[
-        list[str], describe("Addresses (HOST or HOST:PORT) of nodes to join when mDNS can't find them.")
+        list[str],
+        describe("Addresses (HOST or HOST:PORT) of nodes to join when mDNS can't find them, or an invitation."),
     ] = []
+    password: Annotated[str, describe("Lock the cluster with this password if this node creates it.")] = ""
+    password_file: Annotated[str, describe("File with a password that locks the cluster if this node creates it.")] = ""
+    join_secret: Annotated[
+        str, describe("Long random secret with which nodes join each other without an invitation.")
+    ] = ""
+    join_secret_file: Annotated[
+        str, describe("File with a long random secret with which nodes join each other without an invitation.")
+    ] = ""
     allow_host: Annotated[
         list[str],
         describe(
@@ -146,6 +159,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return self.peer_port or self.port + 1
 
     @property
+    def join_codes(self) -> dict[str, str]:
+        """The addresses of `join`, each with its invitation code or an empty string."""
+        return {address: code for address, _, code in (text.partition("/") for text in self.join)}
+
+    @property
+    def only_joins(self) -> bool:
+        """Whether this node never creates a cluster. With a join secret but no password, that would be open by mistake."""
+        return bool(self.join or (self.join_secret and not self.password))
+
+    @property
     def data_folder(self) -> Path:
         return Path(self.data or platformdirs.user_data_dir("ariacluster")).expanduser().absolute()
 
@@ -177,6 +200,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return msgspec.structs.replace(
             self,
             rpc_secret="",
+            password="",
+            join_secret="",
+            join=list(self.join_codes),
             proxy=self.proxy.rpartition("@")[2],
             data=str(self.data_folder),
             dir=str(self.download_folder),
@@ -222,6 +248,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, 
         given |= _read_file(file)
     given |= _read_environment(environment)
     given |= {key: Given(value, COMMAND_LINE) for key, value in flags.items() if value not in (None, (), [], {})}
+    given |= _read_secrets(given)
     settings = _convert({key: value for key, (value, _) in given.items()}, COMMAND_LINE)
     if error := _find_error(settings):
         key, reason = error
@@ -229,6 +256,22 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] = os.environ, 
         source = next(given[name].source for name in (key, "port", "data") if name in given)
         raise _invalid(key, source, reason)
     return msgspec.structs.replace(settings, join=[join_address(address) for address in settings.join])
+
+
+def _read_secrets(given: Mapping[str, Given]) -> dict[str, Given]:
+    """Return the secrets that are given directly or as files. A file wins, and must not be empty."""
+    found = {key: given[key] for key in SECRET_CHARS if key in given and given[key].value}
+    for key, least in SECRET_CHARS.items():
+        if (file := given.get(f"{key}_file")) and file.value:
+            try:
+                found[key] = Given(Path(file.value).expanduser().read_text().rstrip("\r\n"), f"the file {file.value}")
+            except (OSError, ValueError) as error:
+                raise _invalid(f"{key}_file", file.source, f"Can't read it as text ({error}).") from None
+        if key in found and len(found[key].value) < least:
+            raise _invalid(
+                key, found[key].source, f"Use at least {least} characters. `openssl rand -hex 16` prints random ones."
+            )
+    return found
 
 
 def _find_error(settings: Settings) -> tuple[str, str] | None:
@@ -241,6 +284,8 @@ def _find_error(settings: Settings) -> tuple[str, str] | None:
         return "cluster", "Use 1 to 63 letters, digits, dots, dashes or underscores."
     if not settings.witness and (reason := _unsafe_download_folder(settings)):
         return "dir", reason
+    if settings.only_joins and not (settings.join or settings.mdns):
+        return "join_secret", "Add a password to create a locked cluster, or --join to find one."
     if len(settings.name) > 63 or not settings.name.isprintable():
         return "name", "Use at most 63 printable characters."
     if settings.proxy and not is_proxy(settings.proxy):
@@ -255,6 +300,11 @@ def _find_error(settings: Settings) -> tuple[str, str] | None:
             join_address(address)
     except ConfigError as error:
         return "join", error.detail
+    try:
+        if settings.password:
+            check_new_password(settings.password)
+    except InvalidInput as error:
+        return "password", error.detail
     try:
         Admission(settings.allow_network)
     except InvalidInput as error:
@@ -273,13 +323,15 @@ def _unsafe_download_folder(settings: Settings) -> str:
 
 
 def join_address(text: str) -> str:
-    """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none. IPv6 needs brackets."""
+    """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none. IPv6 needs brackets.
+    An invitation's `/CODE` stays at the end."""
+    text, code = re.split(r"(?=/\w+\Z)|\Z", text, maxsplit=1)
     host, separator, port = text.rpartition(":")
     if not separator or text.endswith("]"):
         host, port = text, str(DEFAULT_PORT)
     if not _is_host(host) or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
         raise ConfigError(f"Invalid address {text!r}. Write HOST or HOST:PORT, and IPv6 as [::1]:8000.", field="join")
-    return f"{host}:{port}"
+    return f"{host}:{port}{code}"
 
 
 def _is_host(host: str) -> bool:

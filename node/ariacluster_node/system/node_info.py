@@ -4,7 +4,7 @@ import re
 
 import msgspec
 
-from ariacluster.domain.member import host_port
+from ariacluster.domain.member import Member, host_port
 from ariacluster_node.system.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
@@ -52,30 +52,31 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A node's request to join a cluster.
 
-    `from_cluster`: the cluster that the node belongs to and whose tasks it brings along; empty for a new node.
-    `disconnected`: the node can no longer export that cluster's tasks, so it is admitted only where that cluster is
-    known to have been merged. `command_version`: the newest command version that it understands
-    (`commands.COMMAND_VERSION`).
+    `signature` shows that it has the key of its certificate. `proof`: of an invitation code if it is `invited`, otherwise of
+    the join secret; see `join_proofs`. `locked`: it must not end up in an open cluster. `from_cluster`: the cluster that it
+    belongs to and whose tasks it brings along; empty for a new node. `disconnected`: it has lost contact with that cluster,
+    and asks only for that one or its successor.
     """
 
-    node_id: str
-    node_name: str
+    member: Member
     cluster_name: str
-    version: str
+    signature: bytes
+    proof: bytes = b""
+    invited: bool = False
+    locked: bool = False
     from_cluster: str = ""
     disconnected: bool = False
-    command_version: int = 1
 
 
 class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A node's credentials for its cluster: sent to a node that is admitted, and stored on disk.
 
-    `key` is the cluster key in hex. `peers` and `api_addresses` map the members' node ids to their last known Raft and
-    API addresses (`host:port`), so that a node can find the others again.
+    `key` is the cluster key in hex; it only encrypts the secrets of tasks. `peers` and `api_addresses` map the members'
+    node ids to their last known Raft and API addresses (`host:port`), so that a node can find the others again.
 
     `created_at` and `recovered_from`: see `NodeInfo`. `single_node`: the cluster has never had another member; this is
-    cleared on disk before the key is given to another node. `former`: keys of the clusters that this node has left, by
-    id; never sent to other nodes. `proof`: see `successor_proof`; sent only to nodes that come from another cluster.
+    cleared on disk before the key is given to another node. `predecessors`: the clusters that this node has left, by id,
+    with the version of their `Access` at that moment. `access`: see `LocalNode.access`.
     """
 
     cluster_id: str
@@ -87,8 +88,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     single_node: bool = False
     recovered_from: str = ""
     access: Access = msgspec.field(default_factory=Access)
-    former: dict[str, str] = {}
-    proof: str = ""
+    predecessors: dict[str, int] = {}
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):
@@ -96,3 +96,12 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def __repr__(self) -> str:  # without the key, which must never be logged
         return f"Membership(cluster_id={self.cluster_id!r}, cluster_name={self.cluster_name!r}, peers={self.peers!r})"
+
+
+class JoinResponse(msgspec.Struct, frozen=True):
+    """A member's answer to a `JoinRequest`, with its own `proof`. `left_at_version`: if this member has come from the same
+    cluster, its entry in `Membership.predecessors`."""
+
+    membership: Membership
+    proof: bytes = b""
+    left_at_version: int | None = None

@@ -18,7 +18,7 @@ from ariacluster_node.cluster.peer_messages import (
     membership_proofs,
 )
 from ariacluster_node.storage.interface import Listing
-from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.worker.heartbeats import LeaderStream
 
 if TYPE_CHECKING:
@@ -47,8 +47,13 @@ class FakePeerClient:
         self._concurrent_blocks = 0
         self._streams: set[FakeReportStream] = set()
 
-    async def request_join(self, api_address: str, join_request: JoinRequest) -> Membership:
-        return await (await self._call("request_join", api_address)).local_node.admit(join_request)
+    async def fetch_certificate(self, api_address: str) -> bytes:
+        if api_address in self.unreachable or api_address not in self.nodes:
+            await self._call("request_join", api_address)  # the attempt to join ends here
+        return self.nodes[api_address].me.certificate
+
+    async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
+        return await (await self._call("request_join", api_address)).join_requests.answer(join_request)
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)

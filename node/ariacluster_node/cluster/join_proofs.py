@@ -1,0 +1,35 @@
+"""Let a joining node and a member prove to each other that they know an invitation code or the join secret.
+
+The secret is never sent. Each proof covers the certificates of both nodes, so it is worthless on a connection to anybody
+else (channel binding, RFC 5056). An impostor can test guesses against a proof, so secrets must be long and random.
+"""
+
+import hashlib
+import hmac
+from collections.abc import Iterable
+from typing import Literal, NamedTuple
+
+Step = Literal["request", "response"]
+
+
+def join_key(secret: str) -> bytes:
+    """Return the key for the proofs of an invitation code or a join secret; empty if there is none."""
+    return hashlib.sha256(secret.encode(errors="surrogatepass")).digest() if secret else b""
+
+
+class Channel(NamedTuple):
+    """The certificates (DER) of the joining node and of the member that it asks."""
+
+    joiner: bytes
+    member: bytes
+
+    def transcript(self, step: Step) -> bytes:
+        return f"ariacluster join {step} {self.joiner.hex()} {self.member.hex()}".encode()
+
+    def prove(self, step: Step, key: bytes) -> bytes:
+        """Return the proof of a `join_key`; empty if that is empty."""
+        return hmac.digest(key, self.transcript(step), "sha256") if key else b""
+
+    def proven_key(self, step: Step, proof: bytes, keys: Iterable[bytes]) -> bytes:
+        """Return the key with which the proof was made; empty if it is none of these."""
+        return next((key for key in keys if hmac.compare_digest(self.prove(step, key), proof)), b"")
