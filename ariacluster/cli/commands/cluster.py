@@ -3,11 +3,13 @@
 from typing import Annotated
 
 import typer
+from rich.text import Text
 
 from ariacluster.cli.cluster_view import cluster_details
 from ariacluster.cli.command_groups import Invocation, command, group
 from ariacluster.cli.commands.completion import complete_clusters, complete_nodes
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
+from ariacluster.cli.safe_text import plain
 from ariacluster.client.address import normalize
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import InvalidInput, NotFound
@@ -54,7 +56,7 @@ async def invite(invocation: Invocation) -> None:
         invitation = await client.invite()
     if invocation.output.for_people:
         invocation.output.note("Run this on the new machine. It works once, within an hour:")
-        invocation.output.lines([invitation.command])
+        invocation.output.sentence(Text(plain(invitation.command)))
     else:
         invocation.output.document(invitation)
 

@@ -126,7 +126,8 @@ class JoinRequests:
         with it its votes."""
         known = self._replica.committed.members.get(request.member.id)
         remembers = request.from_cluster == self._membership.cluster_id or self._comes_from_predecessor(request)
-        if not (remembers or (known and known.joining)):
+        is_connected = any(f.node == request.member.id and f.connected for f in self._replica.consensus.followers())
+        if not (remembers or (known and known.joining and not is_connected)):
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
 
     async def _admit(self, request: JoinRequest, channel: Channel) -> None:

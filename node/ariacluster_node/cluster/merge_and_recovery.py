@@ -290,7 +290,7 @@ class ClusterMerge:
             try:
                 response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
             except AriaClusterError as error:
-                answered |= isinstance(error, Forbidden)
+                answered |= isinstance(error, Forbidden) and not disconnected
                 continue
             answered, version = True, response.left_at_version
             if version is not None and (access.lock is None or version >= access.version):

@@ -8,13 +8,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.system.node_info import Membership
+from ariacluster_node.system.peer_tls import create_identity
 
 MEMBERSHIP = Membership(cluster_id="c0ffee", cluster_name="Zuhause", key="ab" * 32, peers={"a" * 16: "10.0.0.1:8001"})
+RENAMED = msgspec.json.encode({"v": 4, "identity": msgspec.structs.replace(create_identity("a"), node_id="../../etc")})
 
 
 def mode(path: Path) -> int:
@@ -33,7 +36,7 @@ def folder(tmp_path: Path) -> DataFolder:
 async def test_identity_is_created_once_and_private(folder: DataFolder) -> None:
     await folder.lock()
     first = await folder.identity()
-    assert len(first) == 16 and int(first, 16) >= 0
+    assert len(first.node_id) == 16 and int(first.node_id, 16) >= 0
     assert await folder.identity() == first
     await folder.unlock()
     again = DataFolder(folder.path)
@@ -104,7 +107,7 @@ async def test_second_node_is_refused_with_the_lock_holder(folder: DataFolder) -
     assert third.returncode == 0, third.stderr
 
 
-@pytest.mark.parametrize("data", [b"", b"{", b"\xff", b"[]", b'{"v":1}', b'{"v":1,"node_id":"../../etc"}'])
+@pytest.mark.parametrize("data", [b"", b"{", b"\xff", b"[]", b'{"v":4}', RENAMED], ids=range(6))
 async def test_damaged_identity_stops_the_start(folder: DataFolder, data: bytes) -> None:
     await folder.lock()
     (folder.path / "identity.json").write_bytes(data)
@@ -117,9 +120,9 @@ async def test_damaged_identity_stops_the_start(folder: DataFolder, data: bytes)
 async def test_damaged_membership_stops_the_start(folder: DataFolder, change: dict[str, object]) -> None:
     whole = {"cluster_id": "c", "cluster_name": "n", "key": "ab", "peers": {}}
     await folder.lock()
-    (folder.path / "membership.json").write_text(json.dumps({"v": 3, "membership": whole}))
+    (folder.path / "membership.json").write_text(json.dumps({"v": 4, "membership": whole}))
     assert await folder.membership()
-    (folder.path / "membership.json").write_text(json.dumps({"v": 3, "membership": whole | change}))
+    (folder.path / "membership.json").write_text(json.dumps({"v": 4, "membership": whole | change}))
     with pytest.raises(StartFailed, match=r"membership\.json is damaged"):
         await folder.membership()
     await folder.unlock()

@@ -12,8 +12,9 @@ from ariacluster_node.cluster import membership as membership_module
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import JoinRequest, Membership
+from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
+from tests.support.joining import admit
 
 
 @pytest.fixture(autouse=True)
@@ -49,11 +50,6 @@ async def announced(node: SiteNode) -> SiteNode:
     assert node.discovery
     await node.discovery.start(node.local_node.announcement())
     return node
-
-
-def applicant(node: SiteNode, **changes: object) -> JoinRequest:
-    plain = JoinRequest(node_id=node.me.id, node_name=node.me.name, cluster_name="default", version="0.1.0")
-    return msgspec.structs.replace(plain, **changes)
 
 
 def asked(site: FakeSite, *calls: tuple[str, str]) -> Callable[[], bool]:
@@ -266,13 +262,13 @@ async def test_registration_waits_for_leader(site: FakeSite) -> None:
 
 async def test_node_without_cluster_admits_nobody(site: FakeSite) -> None:
     with pytest.raises(NotReady):
-        await fresh(site, "a").local_node.admit(applicant(SiteNode(site, "b")))
+        await admit(fresh(site, "a"), "b")
 
 
 async def test_request_for_another_cluster_is_refused(site: FakeSite) -> None:
     [node] = await site.up("m")
     with pytest.raises(Conflict, match="--cluster default") as caught:
-        await node.local_node.admit(applicant(SiteNode(site, "a"), cluster_name="attic"))
+        await admit(node, "a", cluster_name="attic")
     assert caught.value.field == "cluster_name"
 
 
@@ -281,14 +277,14 @@ async def test_known_member_id_is_refused(site: FakeSite) -> None:
     node, other = await site.up("mn")
     for cloned in (node, other):
         with pytest.raises(Conflict, match="copied") as caught:
-            await node.local_node.admit(applicant(cloned))
+            await admit(node, cloned.me.name)
         assert caught.value.field == "node_id"
 
 
 async def test_unregistered_node_may_ask_again(site: FakeSite) -> None:
     [node] = await site.up("m")
     other = fresh(site, "a", node.api_address)
-    assert await node.local_node.admit(applicant(other)) == await node.local_node.admit(applicant(other))
+    assert await admit(node, other.me.name) == await admit(node, other.me.name)
 
 
 async def test_copy_of_connected_learner_is_refused(site: FakeSite) -> None:
@@ -296,13 +292,13 @@ async def test_copy_of_connected_learner_is_refused(site: FakeSite) -> None:
     learner = await joined(site, "a", node.api_address)
     await site.settled()
     with pytest.raises(Conflict, match="copied"):
-        await node.local_node.admit(applicant(learner))
+        await admit(node, learner.me.name)
 
 
 async def test_copy_of_this_node_is_refused(site: FakeSite) -> None:
-    node = SiteNode(site, "m")
+    [node] = await site.up("m")
     with pytest.raises(Conflict, match="copied"):
-        await node.local_node.admit(applicant(node))
+        await admit(node, node.me.name)
 
 
 # -- peers and roles --------------------------------------------------------------------------------------------
@@ -428,7 +424,6 @@ async def test_removed_node_does_not_register_again(site: FakeSite) -> None:
     await node.local_node.register()
     async with background_tasks(node.local_node.run()):
         await site.commit(Unregister(node.me.id))
-        await until(lambda: node.local_node._was_removed)
         node.address = "10.0.0.7"
         await until(lambda: node.local_node.member.address == "10.0.0.7")
         await asyncio.sleep(0.02)

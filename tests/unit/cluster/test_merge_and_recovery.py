@@ -1,6 +1,7 @@
 """Cluster merge: which nodes move, when, and that no state is lost."""
 
 import asyncio
+from itertools import permutations
 from unittest.mock import Mock
 
 import msgspec
@@ -13,7 +14,7 @@ from ariacluster.domain.task import MAX_FILES, FailureKind, FileEntry, Result, T
 from ariacluster.protocol.requests import TaskCreate
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.cluster import bootstrap as bootstrap_module
-from ariacluster_node.cluster import membership as membership_module
+from ariacluster_node.cluster import join_requests as join_requests_module
 from ariacluster_node.cluster import merge_and_recovery as merge_module
 from ariacluster_node.cluster.data_folder import DataFolder, PendingImport
 from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S, QUERY_INTERVAL_S
@@ -44,9 +45,10 @@ from ariacluster_node.state.merge_rules import export_commands
 from ariacluster_node.state.snapshot import take
 from ariacluster_node.state.state_machine import apply
 from ariacluster_node.system.lifecycle import background_tasks
-from ariacluster_node.system.node_info import JoinRequest, Membership
+from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
+from tests.support.joining import admit
 
 T, U, V = "1" * 16, "2" * 16, "3" * 16
 ALONE, GROWN, THIRD = "a" * 16, "b" * 16, "c" * 16
@@ -67,6 +69,7 @@ class World:
         self.site = FakeSite(multicast=True)
         self.clock = self.site.clock
         self.clusters: dict[str, FakeCluster] = {}
+        self.nodes: list[SiteNode] = []
 
     async def node(
         self,
@@ -87,7 +90,7 @@ class World:
             created_at=created_at,
             single_node=single_node,
             recovered_from=was,
-            former={left: left} if left else {},
+            predecessors={left: 0} if left else {},
         )
         node = SiteNode(self.site, name, membership=kept)
         await self.start(node)
@@ -95,6 +98,10 @@ class World:
         self.clusters[cluster_id]._settle()
         await node.local_node.register()
         await self.announce(node)
+        self.nodes.append(node)
+        for stayed, moved in permutations(self.nodes, 2):
+            if moved.local_node.membership and belongs(stayed) in moved.local_node.membership.predecessors:
+                await stayed.replica.change(Register(moved.me))  # it was a member there
         return node
 
     async def start(self, node: SiteNode) -> None:
@@ -175,11 +182,6 @@ def calls(world: World, what: str) -> list[str]:
     return [endpoint for call, endpoint in world.site.peers.calls if call == what]
 
 
-def applicant(name: str, **changes: object) -> JoinRequest:
-    plain = JoinRequest(node_id=name * 8, node_name=name, cluster_name="default", version="0.1.0")
-    return msgspec.structs.replace(plain, **changes)
-
-
 # -- single-node clusters ---------------------------------------------------------------------------------------
 
 
@@ -197,7 +199,7 @@ async def test_lone_node_joins_other_cluster_after_delay(world: World, monkeypat
     assert (into.cluster_id, into.key) == (GROWN, GROWN)
     assert belongs(alone) == ALONE, "it has not moved yet"
     with pytest.raises(NotReady, match="merging into another"):
-        await alone.local_node.admit(applicant("x"))
+        await admit(alone, "x")
 
 
 async def test_younger_of_two_lone_nodes_joins(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,7 +224,7 @@ async def test_node_that_admitted_another_stays(world: World, monkeypatch: pytes
     alone = await world.node("a", ALONE, single_node=True, created_at=9)
     wait_for_merge = leaving(alone)
     await world.looks(alone, monkeypatch)
-    await alone.local_node._update_membership(single_node=False)
+    await alone.local_node.update_membership(single_node=False)
     world.clock.advance(MERGE_DELAY_S * 2)
     await world.looks(alone, monkeypatch)
     assert not wait_for_merge.done()
@@ -241,7 +243,7 @@ async def test_node_that_admits_another_while_joining_stays(world: World, monkey
         nonlocal join_requests
         join_requests += 1
         assert alone.local_node.leaving, "no more nodes are admitted"
-        await alone.local_node._update_membership(single_node=False)
+        await alone.local_node.update_membership(single_node=False)
         return await real(*args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(alone.cluster_merge, "_request_join", late)
@@ -252,7 +254,7 @@ async def test_node_that_admits_another_while_joining_stays(world: World, monkey
     await world.looks(alone, monkeypatch)
     assert not wait_for_merge.done()
     assert not alone.local_node.leaving, "it admits nodes again"
-    await alone.local_node.admit(applicant("x"))
+    await admit(alone, "x")
     assert join_requests == 1
     await ended(wait_for_merge)
 
@@ -331,7 +333,7 @@ async def test_larger_cluster_does_not_merge_by_itself(
     await world.looks(own, monkeypatch)
     assert not wait_for_merge.done()
     assert calls(world, "request_join") == []
-    await own.local_node.admit(applicant("x"))
+    await admit(own, "x")
     await ended(wait_for_merge)
 
 
@@ -362,13 +364,16 @@ async def test_leader_merges_into_recovered_cluster(world: World, monkeypatch: p
 
 @pytest.mark.parametrize("led", [True, False], ids=["with a leader", "without one"])
 @pytest.mark.parametrize("claim", ["recovered", "merged"])
+@pytest.mark.parametrize("pinned", [True, False], ids=["a member that has not moved", "a stranger"])
 async def test_successor_without_proof_is_not_followed(
-    led: bool, claim: str, world: World, monkeypatch: pytest.MonkeyPatch
+    pinned: bool, led: bool, claim: str, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It counts as an unrelated cluster, which a user can merge."""
     outsider = await world.node("g", GROWN, was=ALONE if claim == "recovered" else "")
     await outsider.replica.change(RecordMerge(ALONE))
     own = await world.node("a", ALONE)
+    if pinned:
+        await own.replica.change(Register(outsider.me))
     if not led:
         world.clusters[ALONE].depose()
     wait_for_merge = leaving(own)
@@ -378,7 +383,7 @@ async def test_successor_without_proof_is_not_followed(
     await world.looks(own, monkeypatch)
     assert not wait_for_merge.done()
     assert own.replica.state.successor is None
-    assert bool(calls(world, "request_join")) == (claim == "recovered" or not led)
+    assert bool(calls(world, "request_join")) == (pinned and (claim == "recovered" or not led))
     assert [received.node_name for received in own.cluster_merge.find_cluster(GROWN)] == ["g"]
     await ended(wait_for_merge)
 
@@ -389,6 +394,7 @@ async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.M
     into = Membership(cluster_id=GROWN, cluster_name="default", key="ab", peers={}, recovered_from=THIRD)
     await world.go(heir, into)
     await heir.local_node.register()
+    await heir.cluster_merge.import_state()
     await heir.replica.change(RecordMerge(ALONE))
     await world.announce(heir)
     left = await world.node("a", ALONE)
@@ -397,7 +403,7 @@ async def test_proof_covers_several_clusters(world: World, monkeypatch: pytest.M
     await world.looks(left, monkeypatch)
     world.clock.advance(LEADERLESS_S)
     found = await asyncio.wait_for(wait_for_merge, 5)
-    assert (found.cluster_id, found.former, found.proof) == (GROWN, {}, ""), "the old keys are never sent"
+    assert (found.cluster_id, found.predecessors) == (GROWN, {})
     await ended(wait_for_merge)
 
 
@@ -405,7 +411,7 @@ async def test_node_without_leader_joins_merged_cluster(world: World, monkeypatc
     into = await world.node("g", GROWN, left=ALONE)
     await into.replica.change(RecordMerge(ALONE))
     left = await world.node("a", ALONE)
-    await left.local_node._update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
+    await left.local_node.update_membership(api_addresses={"b" * 8: "b:8000", left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -424,7 +430,7 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
     heir = await world.node("b", GROWN, was=ALONE, left=ALONE)
     left = await world.node("a", ALONE)
     world.site.fake_multicast.mute(left.me.id)
-    await left.local_node._update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
+    await left.local_node.update_membership(api_addresses={heir.me.id: heir.api_address, left.me.id: left.api_address})
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -434,7 +440,7 @@ async def test_node_without_leader_joins_recovered_cluster(world: World, monkeyp
 
 
 async def test_successor_without_majority_is_not_followed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership_module, "ADMISSION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(join_requests_module, "ADMISSION_TIMEOUT_S", 0.01)
     await world.node("b", GROWN, was=ALONE, left=ALONE)
     world.clusters[GROWN].depose()
     own = await world.node("a", ALONE)
@@ -445,7 +451,7 @@ async def test_successor_without_majority_is_not_followed(world: World, monkeypa
 
 
 async def test_new_node_says_what_it_waits_for_and_gives_up(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership_module, "ADMISSION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(join_requests_module, "ADMISSION_TIMEOUT_S", 0.01)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     await world.node("b", GROWN)
     world.clusters[GROWN].depose()
@@ -462,8 +468,9 @@ async def test_cluster_that_does_not_know_the_old_one_refuses(world: World, monk
     grown = await world.node("g", GROWN)
     left = await world.node("a", ALONE)
     with pytest.raises(Conflict, match="cluster merge") as caught:
-        await grown.local_node.admit(applicant("a", from_cluster=ALONE, disconnected=True))
+        await admit(grown, "a", from_cluster=ALONE, disconnected=True)
     assert caught.value.field == "from_cluster"
+    await left.replica.change(Register(grown.me))
     world.clusters[ALONE].depose()
     wait_for_merge = leaving(left)
     await world.looks(left, monkeypatch)
@@ -502,7 +509,7 @@ async def test_leader_contacts_missing_voters(world: World, monkeypatch: pytest.
     world.clusters[ALONE]._settle()
     world.site.fake_multicast.mute(leader.me.id)
     assert leader.replica.is_active_leader
-    await leader.local_node._update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
+    await leader.local_node.update_membership(api_addresses={node * 8: f"{node}:8000" for node in "abc"})
     wait_for_merge = leaving(leader)
     assert (await asyncio.wait_for(wait_for_merge, 5)).recovered_from == ALONE
     assert calls(world, "exchange_nodes") == [heir.api_address], "reachable voters are not contacted"
@@ -798,7 +805,7 @@ async def test_unfinished_import_moves_along_from_merged_cluster(world: World) -
     await own.replica.change(Submit(T, SPEC))
     await own.data_folder.save_pending_import(packed(THIRD, ALONE, Submit(U, SPEC)))
     grown = await world.node("g", GROWN)
-    into = await grown.local_node.admit(applicant("b", from_cluster=ALONE))
+    into = await admit(grown, "b", from_cluster=ALONE)
     await own.replica.change(MergeInto(into))
     await until(lambda: other.replica.state.successor is not None)
     for node in (other, own):
@@ -813,7 +820,7 @@ async def test_refused_import_is_kept(world: World, arriving: SiteNode) -> None:
     """The target cluster is merging too, so the state must move on with the node."""
     await arriving.data_folder.save_pending_import(packed(ALONE, GROWN, Submit(T, SPEC)))
     third = await world.node("h", THIRD)
-    into = await third.local_node.admit(applicant("a", from_cluster=GROWN))
+    into = await admit(third, "a", from_cluster=GROWN)
     await arriving.replica.change(MergeInto(into))
     unpacking = asyncio.create_task(arriving.cluster_merge.import_state())
     await asyncio.sleep(0.02)

@@ -1,0 +1,31 @@
+"""Requests to join, from nodes that don't run."""
+
+from typing import Any
+
+from ariacluster.domain.member import Member
+from ariacluster_node.cluster.join_proofs import Channel, join_key
+from ariacluster_node.system.node_info import JoinRequest, Membership
+from tests.support.fakes.site import SiteNode, identity_of
+
+
+def member_named(name: str) -> Member:
+    """Return a member with the id and the certificate that a `SiteNode` of this name has."""
+    node_id = name * 8
+    certificate = identity_of(node_id).certificate
+    return Member(id=node_id, name=name, address=name, port=8000, raft_address=f"{name}:8001", certificate=certificate)
+
+
+def join_request(member: Member, server_certificate: bytes, *, secret: str = "", **fields: Any) -> JoinRequest:
+    """Return a request that is signed by `identity_of` the member. `secret`: an invitation code or the join secret."""
+    channel = Channel(member.certificate, server_certificate)
+    return JoinRequest(
+        member=member,
+        signature=identity_of(member.id).sign(channel.transcript("request")),
+        proof=channel.prove("request", join_key(secret)),
+        **{"cluster_name": "default"} | fields,
+    )
+
+
+async def admit(node: SiteNode, name: str, **fields: Any) -> Membership:
+    """Ask `node` to admit the node with this name."""
+    return (await node.join_requests.answer(join_request(member_named(name), node.me.certificate, **fields))).membership

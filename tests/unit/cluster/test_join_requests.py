@@ -1,0 +1,211 @@
+"""Locked clusters: invitations, the join secret, and members that were away."""
+
+import asyncio
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import ConfigError, Conflict, Forbidden
+from ariacluster_node.cluster.join_requests import INVITATION_MS
+from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
+from ariacluster_node.state.commands import Admit, ImportMember, RecordMerge, Register, SetLock, Submit, Unregister
+from ariacluster_node.system.lifecycle import background_tasks
+from ariacluster_node.system.node_info import JoinResponse
+from ariacluster_node.system.passwords import create_lock, verify_password
+from tests.support.fakes.site import SPEC, WELCOME, SiteNode, until
+from tests.support.joining import admit, join_request, member_named
+
+from .test_merge_and_recovery import ALONE, GROWN, T, World, _quick, belongs, ended, leaving  # noqa: F401
+
+SECRET = "s" * 32
+
+
+@pytest.fixture
+async def world() -> World:
+    return World()
+
+
+@pytest.fixture
+async def locked(world: World) -> SiteNode:
+    return await lock(await world.node("g", GROWN))
+
+
+async def lock(node: SiteNode) -> SiteNode:
+    await node.replica.change(SetLock(create_lock(None), node.local_node.access.version))
+    return node
+
+
+async def join(world: World, name: str, invitation: str, **settings: Any) -> SiteNode:
+    node = SiteNode(world.site, name, membership=None, invited_by=[invitation], **settings)
+    await asyncio.wait_for(node.bootstrap.run(), 5)
+    return node
+
+
+async def invite(node: SiteNode) -> str:
+    return (await node.join_requests.invite()).command.split()[-1]
+
+
+async def test_invited_node_has_the_lock_before_its_log(world: World, locked: SiteNode) -> None:
+    new = await join(world, "a", await invite(locked))
+    assert new.local_node.access == locked.local_node.access
+    assert locked.local_node.peer_tls.member_of(new.me.certificate) == new.me.id
+
+
+async def test_refused_code_says_why(world: World, locked: SiteNode) -> None:
+    expired = await invite(locked)
+    world.clock.advance(INVITATION_MS / 1000)
+    used = await invite(locked)
+    await join(world, "a", used)
+    await join(world, "a", used)  # the first answer may have been lost
+    for invitation, reason in ((expired, "expired"), (used, "already used"), (used + "0", "wrong")):
+        with pytest.raises(ConfigError, match=reason):
+            await join(world, "b", invitation)
+
+
+async def test_code_admits_one_of_two_nodes_that_ask_together(world: World, locked: SiteNode) -> None:
+    invitation = await invite(locked)
+    results = await asyncio.gather(*(join(world, name, invitation) for name in "ab"), return_exceptions=True)
+    assert {type(result) for result in results} == {SiteNode, ConfigError}
+
+
+async def test_lock_ends_earlier_invitations(world: World) -> None:
+    node = await world.node("g", GROWN)
+    invitation = await invite(node)
+    await lock(node)
+    with pytest.raises(ConfigError, match="wrong"):
+        await join(world, "a", invitation)
+
+
+async def test_proof_and_signature_are_worthless_to_others(locked: SiteNode) -> None:
+    code, server = (await locked.join_requests.invite()).code, locked.me.certificate
+    invited, thief = member_named("a"), member_named("x")
+    for_thief = join_request(invited, thief.certificate, secret=code, invited=True)
+    genuine = join_request(invited, server, secret=code, invited=True)
+    own = join_request(thief, server, invited=True)
+    as_member = replace(own, member=locked.me, from_cluster=GROWN)
+    for request in (for_thief, own, replace(own, proof=genuine.proof), replace(own, invited=False), as_member):
+        with pytest.raises(Forbidden):
+            await locked.join_requests.answer(request)
+    await locked.join_requests.answer(genuine)
+
+
+async def test_invited_node_refuses_an_impostor(
+    world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def reflect(request: Any) -> JoinResponse:
+        return JoinResponse(WELCOME, request.proof)
+
+    monkeypatch.setattr(locked.join_requests, "answer", reflect)
+    with pytest.raises(ConfigError, match="does not know the invitation"):
+        await join(world, "a", await invite(locked))
+
+
+async def test_log_admits_nobody_for_a_member_that_missed_the_lock(locked: SiteNode) -> None:
+    stranger = member_named("x")
+    await locked.replica.change(RecordMerge(ALONE))
+    for command in (Admit(stranger), Register(stranger), ImportMember(stranger, ALONE)):
+        with pytest.raises(Forbidden):
+            await locked.replica.change(command)
+    with pytest.raises(Conflict):
+        await locked.replica.change(Register(replace(locked.me, certificate=stranger.certificate)))
+
+
+async def test_first_start_with_password_is_never_open(world: World) -> None:
+    world.site.multicast = False
+    first = SiteNode(world.site, "g", membership=None, password="correct horse", join_secret=SECRET)
+    locks = [first.local_node.access.lock]
+    first.local_node.watch_access(lambda: locks.append(first.local_node.access.lock))
+    await first.bootstrap.run()
+    await first.join_log()
+    await first.local_node.register()
+    assert all(locks)
+    assert first.replica.state.lock and verify_password("correct horse", first.replica.state.lock.password_hash)
+    await join(world, "a", first.api_address, join_secret=SECRET)
+    with pytest.raises(Forbidden, match="another join secret"):
+        await admit(first, "x", secret="t" * 32)
+
+
+async def test_replayed_log_does_not_open_a_restarted_node(world: World, locked: SiteNode) -> None:
+    await locked.local_node.save_access()
+    await world.stop(locked)
+    again = SiteNode(world.site, "g", membership=await locked.data_folder.membership())
+    locks = [again.local_node.access.lock]
+    again.replica.watch(lambda _: locks.append(again.local_node.access.lock))
+    await world.start(again)
+    await until(lambda: again.replica.state.lock is not None)
+    assert len(locks) > 2 and all(locks)
+
+
+async def test_member_learns_of_lock_and_members_without_a_leader(world: World) -> None:
+    node, away = await world.node("g", GROWN), await world.node("a", GROWN)
+    world.clusters[GROWN].voters.remove(away.me.id)
+    await away.consensus.stop()
+    await admit(node, "n")
+    await lock(node)
+    world.clusters[GROWN].depose()
+    assert away.local_node.access.lock is None and away.local_node.membership
+    await away.cluster_merge._ask_members(away.local_node.membership)
+    assert away.local_node.access == node.local_node.access
+
+
+async def test_removed_node_gets_nothing(world: World, locked: SiteNode) -> None:
+    removed = await join(world, "a", await invite(locked))
+    await locked.replica.change(Unregister(removed.me.id))
+    assert locked.local_node.peer_tls.member_of(removed.me.certificate) is None
+    for disconnected, reason in ((True, "was removed"), (False, "is locked")):
+        with pytest.raises(Forbidden, match=reason):
+            await admit(locked, "a", from_cluster=GROWN, disconnected=disconnected)
+
+
+@pytest.mark.parametrize("missed_lock", [True, False])
+async def test_recovery_is_followed_unless_it_missed_the_lock(
+    world: World, monkeypatch: pytest.MonkeyPatch, missed_lock: bool
+) -> None:
+    heir, own = await world.node("h", GROWN, was=ALONE, left=ALONE), await world.node("a", ALONE)
+    await lock(own)
+    await heir.replica.change(Register(own.me))
+    await heir.local_node.update_membership(predecessors={ALONE: own.local_node.access.version - missed_lock})
+    world.clusters[ALONE].depose()
+    move = leaving(own)
+    await world.looks(own, monkeypatch)
+    world.clock.advance(LEADERLESS_S)
+    await until(lambda: move.done() or GROWN in own.cluster_merge._unproven)
+    assert move.done() != missed_lock
+    await ended(move)
+
+
+async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: SiteNode) -> None:
+    one, other = await world.node("a", ALONE), await world.node("b", ALONE)
+    code, old_state = (await locked.join_requests.invite()).code, one.replica.state
+    async with background_tasks(world.lives(one), world.lives(other), world.lives(locked)):
+        await until(lambda: locked.cluster_merge._target is not None)
+        with pytest.raises(Conflict, match="is locked"):
+            await one.cluster_merge.merge(GROWN)
+        with pytest.raises(Conflict, match="have just changed"):
+            await one.cluster_merge.merge(GROWN, code, [one.me.id])
+        for other_code, reason in (("", "only by invitation"), ((await one.join_requests.invite()).code, "is open")):
+            with pytest.raises(Conflict, match=reason):
+                await locked.cluster_merge.merge(ALONE, other_code)
+        await one.cluster_merge.merge(GROWN, code)
+        await until(lambda: one.local_node.access == other.local_node.access == locked.local_node.access)
+    assert len(locked.replica.state.members) == 3
+    assert old_state.successor and old_state.successor.access.lock not in (None, locked.local_node.access.lock)
+
+
+async def test_invited_node_that_has_run_before_brings_its_tasks_but_no_members(
+    world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = await world.node("a", ALONE)
+    await before.replica.propose([Submit(T, SPEC), Register(member_named("x"))])
+    await world.stop(before)
+    node = SiteNode(world.site, "a", membership=before.local_node.membership, invited_by=[await invite(locked)])
+    await world.start(node)
+    await until(lambda: T in node.replica.state.tasks)
+    world.clusters[ALONE].depose()
+    async with background_tasks(world.lives(node)):
+        await world.looks(node, monkeypatch)
+        world.clock.advance(LEADERLESS_S)
+        await until(lambda: T in locked.replica.state.tasks)
+    assert belongs(node) == GROWN
+    assert set(locked.replica.state.members) == {locked.me.id, node.me.id}
