@@ -45,3 +45,8 @@ class Kind(StrEnum):
     CLUSTER_RECOVERED = "cluster_recovered"
     CLUSTER_IMPORTED = "cluster_imported"
     CLUSTER_MERGED = "cluster_merged"
+    CLUSTER_LOCKED = "cluster_locked"
+    CLUSTER_UNLOCKED = "cluster_unlocked"
+    PASSWORD_CHANGED = "password_changed"
+    TOKEN_CREATED = "token_created"
+    TOKEN_REVOKED = "token_revoked"

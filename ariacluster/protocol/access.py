@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.protocol.resources import NamedId
 
 Scope = Literal["downloads", "admin"]
 """`downloads`: tasks, files, events, metrics and aria2's RPC. `admin`: also settings, nodes, tokens and the cluster."""
@@ -56,11 +57,14 @@ class TokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 class AccessResource(msgspec.Struct, frozen=True, kw_only=True):
     """The rights of the request's credential. `scope`: null if it has none; everybody has `admin` in an open cluster.
-    `owner`: it is the owner token of this node."""
+    `owner`: it is the owner token of this node. The other fields are those that it announces to everybody."""
 
     locked: bool
     scope: Scope | None
     owner: bool
+    cluster_id: str = ""
+    node: NamedId
+    version: str
 
 
 class SessionResource(msgspec.Struct, frozen=True, kw_only=True):

@@ -290,6 +290,12 @@ class Node:
     async def _start_api(self) -> None:
         if 0 < len(self._settings.rpc_secret) < rpc_secret.MIN_CHARS:
             log.warning("short RPC secret, choose a longer one with --rpc-secret", min_length=rpc_secret.MIN_CHARS)
+        try:
+            await self._data_folder.save_owner_token(self._wiring.services.owner_token)
+        except (
+            OSError
+        ) as error:  # a node with a full disk still starts, and the CLI has the token from the runtime folder
+            log.warning("owner token not saved", reason=error.strerror)
         app = self._wiring.create_app(self._create_guard())
         await self._wiring.home_networks.is_private()  # before this node talks to anybody
         api_socket, *rpc_sockets = self._api_sockets

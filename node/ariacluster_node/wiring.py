@@ -53,6 +53,8 @@ from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.lock.authentication import Authenticator
+from ariacluster_node.lock.service import LockService
 from ariacluster_node.scheduler.loop import TaskScheduler
 from ariacluster_node.standalone.service import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -309,9 +311,13 @@ class Wiring:
             clock,
             self.copy_scheduler.problems,
         )
+        owner_token = secrets.token_hex(32)
+        authenticator = Authenticator(local_node, clock, owner_token)
         self.services = Services(
             peer_addresses=adapters.peer_addresses,
-            owner_token=secrets.token_hex(32),
+            owner_token=owner_token,
+            authenticator=authenticator,
+            lock=LockService(replica, local_node, node_status, authenticator, self.credentials, peer_client, clock),
             task_actions=task_actions,
             node_actions=node_actions,
             cluster_status=self.cluster_status,
@@ -336,7 +342,9 @@ class Wiring:
         self.task_files = TaskFiles(
             replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
         )
-        self.share_links = ShareLinks(replica, clock, adapters.cluster_key)
+        self.share_links = ShareLinks(
+            replica, clock, lambda: authenticator.lock.signing_key if authenticator.lock else adapters.cluster_key()
+        )
         self.submissions.check_copies = self.task_files.refresh
         self.handoff_source = HandoffSource(replica, adapters.storage, lambda task_id: self.worker.writes(task_id))
         sources = {

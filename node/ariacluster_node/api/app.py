@@ -10,13 +10,24 @@ from aiohttp.typedefs import Handler
 from ariacluster.domain.errors import AriaClusterError, Conflict, MethodNotAllowed, NotFound, NotReady, PayloadTooLarge
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
-from ariacluster_node.api import client_limits, cluster, health, history, nodes, openapi, settings, tasks
+from ariacluster_node.api import (
+    authorization,
+    client_limits,
+    cluster,
+    health,
+    history,
+    lock,
+    nodes,
+    openapi,
+    settings,
+    tasks,
+)
 from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response
+from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.security import RequestGuard
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
-from ariacluster_node.state import replica
 from ariacluster_node.system.concurrency import thread_slot
 
 log = structlog.get_logger()
@@ -37,18 +48,20 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
             client_limits.release_body(request)
 
     app = web.Application(
-        middlewares=[client_middleware, error_middleware, guard_middleware, catch_up_middleware],
+        middlewares=[error_middleware, guard_middleware, authorization.authorization_middleware, catch_up_middleware],
         client_max_size=MAX_BODY_BYTES,
     )
     app[SERVICES] = services
     client_limits.add_to(app)
+    authorization.add_to(app)
     app.on_response_prepare.append(_add_headers)
-    for module in (tasks, nodes, settings, cluster, history, openapi, health):
+    for module in (tasks, nodes, settings, cluster, lock, history, openapi, health):
         app.add_routes(module.routes)
     app.router.add_get("/", start_page)
     return app
 
 
+@needs("public")
 async def start_page(request: web.Request) -> web.Response:
     """Send browsers to the web app, which has its own port; without one, to the description of the API."""
     member = request.app[SERVICES].local_node.member
@@ -64,17 +77,6 @@ async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
     for name, value in SECURITY_HEADERS.items():
         response.headers.setdefault(name, value)
     response.headers["Server"] = paths.SERVER_NAME  # aiohttp's default reveals its version
-
-
-@web.middleware
-async def client_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Record the client's name and address, which the history shows for every change."""
-    address = (request.remote or "").removeprefix("::ffff:")
-    header = request.headers.get(paths.CLIENT, "")
-    client = "".join(char for char in header if char.isprintable() and char.isascii()).strip()
-    requested_by = f"{client[: replica.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address
-    replica.CLIENT.set(requested_by[: replica.MAX_CLIENT_CHARS])
-    return await handler(request)
 
 
 @web.middleware

@@ -17,7 +17,12 @@ routes = Routes()
 
 
 @routes.operation(
-    "get", paths.CLUSTER, "Get the members, the voters and the leader", resources.ClusterResource, local=True
+    "get",
+    paths.CLUSTER,
+    "Get the members, the voters and the leader",
+    resources.ClusterResource,
+    local=True,
+    scope="downloads",
 )
 async def show(request: web.Request) -> web.Response:
     return json_response(request.app[SERVICES].cluster_status.cluster())

@@ -72,6 +72,7 @@ def add_routes(app: web.Application, hub: EventHub) -> None:
     ),
     errors=(NoLeader, NotReady, Overloaded),
     local=True,
+    scope="downloads",
 )
 async def events(request: web.Request) -> web.StreamResponse:
     check_query(request, "topics", "watch", "top", "since")

@@ -22,6 +22,7 @@ from ariacluster.protocol.browser_headers import (
 )
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.api import client_limits
+from ariacluster_node.api.authorization import end_with_lock
 from ariacluster_node.api.client_limits import abort_connection
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import bool_param, check_query, parse_body, split_commas
@@ -76,6 +77,7 @@ def add_routes(app: web.Application, files: TaskFiles, share_links: ShareLinks) 
     "List the files of a task, and where they are",
     resources.TaskFilesResource,
     errors=(Unavailable,),
+    scope="downloads",
 )
 async def list_files(request: web.Request) -> web.Response:
     check_query(request, "fresh")
@@ -93,6 +95,7 @@ async def list_files(request: web.Request) -> web.Response:
     parameters=(FULL_ID, INDEX, INLINE, RANGE),
     errors=(TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition", "ETag"),
+    scope="downloads",
 )
 async def get_file(request: web.Request) -> web.StreamResponse:
     task_id, index = full_task_id(request.match_info["id"]), _parse_index(request.match_info["index"], "index")
@@ -126,6 +129,7 @@ async def _respond_with_file(request: web.Request, task: Task, index: int) -> we
     parameters=(FULL_ID, FILE_NUMBERS),
     errors=(TaskNotFound, NotFound, Conflict, Unavailable),
     headers=("Content-Disposition",),
+    scope="downloads",
 )
 async def get_archive(request: web.Request) -> web.StreamResponse:
     task_id = full_task_id(request.match_info["id"])
@@ -156,6 +160,7 @@ async def _respond_with_archive(request: web.Request, task: Task, indexes: Colle
     body=requests.MoveRequest,
     example={"node": "nas"},
     errors=(Conflict, Unavailable),
+    scope="downloads",
 )
 async def copy(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.MoveRequest)
@@ -172,6 +177,7 @@ async def copy(request: web.Request) -> web.Response:
     body=requests.ShareRequest,
     example={"expires_in": 86_400},
     errors=(NotFound,),
+    scope="downloads",
 )
 async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
@@ -192,6 +198,7 @@ async def share(request: web.Request) -> web.Response:
     Message,
     parameters=(TASK_ID,),
     errors=(TaskNotFound,),
+    scope="downloads",
 )
 async def revoke_links(request: web.Request) -> web.Response:
     services = await write_services(request)
@@ -208,11 +215,13 @@ async def revoke_links(request: web.Request) -> web.Response:
     parameters=(TOKEN, NAME, INLINE, RANGE),
     errors=(NotFound, Unavailable),
     headers=("Content-Disposition", "ETag"),
+    scope="public",
 )
 async def get_shared(request: web.Request) -> web.StreamResponse:
     # Unknown parameters are ignored, because messengers add their own to a link.
     await read_services(request)
     task, file = request.app[SHARE_LINKS].resolve(request.match_info["token"])
+    end_with_lock(request)
     return await (_respond_with_file(request, task, file) if file else _respond_with_archive(request, task, ()))
 
 

@@ -25,7 +25,7 @@ class Health(msgspec.Struct, frozen=True):
     status: str
 
 
-@routes.operation("get", paths.LIVEZ, "Check whether the process is running", Health, local=True)
+@routes.operation("get", paths.LIVEZ, "Check whether the process is running", Health, local=True, scope="public")
 async def livez(_request: web.Request) -> web.Response:
     return json_response(Health("alive"))
 
@@ -38,6 +38,7 @@ async def livez(_request: web.Request) -> web.Response:
     local=True,
     parameters=(NO_LEADER,),
     errors=(NotReady, NoLeader),
+    scope="public",
 )
 async def readyz(request: web.Request) -> web.Response:
     """Return 200 if the node has joined a cluster, has caught up with the log and knows the leader."""

@@ -28,6 +28,7 @@ BEFORE = Parameter("before", "Only events before the one with this number.", int
         BEFORE,
         LIMIT,
     ),
+    scope="downloads",
 )
 async def history(request: web.Request) -> web.Response:
     check_query(request, "task", "node", "kind", "before", "limit", "fresh")
@@ -43,7 +44,11 @@ async def history(request: web.Request) -> web.Response:
 
 
 @routes.operation(
-    "get", paths.STATISTICS, "Get the bytes per day by node, tag and uplink", resources.StatisticsResource
+    "get",
+    paths.STATISTICS,
+    "Get the bytes per day by node, tag and uplink",
+    resources.StatisticsResource,
+    scope="downloads",
 )
 async def statistics(request: web.Request) -> web.Response:
     check_query(request, "fresh")

@@ -182,6 +182,7 @@ def add_routes(app: web.Application, counters: Counters, hub: EventHub) -> None:
     "Get this node's metrics for Prometheus",
     ("text/plain", "application/openmetrics-text", str),
     local=True,
+    scope="downloads",
 )
 async def metrics(request: web.Request) -> web.Response:
     check_query(request)

@@ -35,6 +35,7 @@ NODE_LIMIT = LIMIT._replace(schema=integer(1, paths.MAX_LIMIT, paths.MAX_LIMIT))
     parameters=(NODE_LIMIT, CURSOR, OFFSET),
     headers=PAGED,
     alias=paths.WORKERS,
+    scope="downloads",
 )
 async def nodes(request: web.Request) -> web.Response:
     """Sorted by name. The cursor is a name, not a position, so that it stays valid if nodes come or go."""
@@ -50,7 +51,7 @@ async def nodes(request: web.Request) -> web.Response:
     return read_response(services, page, paging_headers(request, len(all_nodes), cursor))
 
 
-@routes.operation("get", paths.NODE, "Get a node", resources.NodeResource, alias=paths.WORKER)
+@routes.operation("get", paths.NODE, "Get a node", resources.NodeResource, alias=paths.WORKER, scope="downloads")
 async def node(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.cluster_status.node(request.match_info["id"], before_stop=True))

@@ -12,9 +12,9 @@ from ariacluster import __version__
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.protocol import problems
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api import cluster, events, files, health, history, metrics, nodes, settings, tasks
+from ariacluster_node.api import cluster, events, files, health, history, lock, metrics, nodes, settings, tasks
 from ariacluster_node.api.request_parsing import check_query
-from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes
+from ariacluster_node.api.route_declarations import Json, Operation, Parameter, Routes, needs
 
 routes = Routes()
 
@@ -42,7 +42,14 @@ DESCRIPTION = """One download queue for all machines of a LAN. Every node answer
 
 Sizes are in bytes, speeds in bytes per second, times in UTC (RFC 3339). Errors are problem documents (RFC 9457): `code` for
 programs, `detail` for people, and `field` if one is invalid. Bodies are JSON. Unknown fields and parameters are rejected.
-A 2xx response to a write means that a majority of the voting nodes has the change on disk."""
+A 2xx response to a write means that a majority of the voting nodes has the change on disk.
+
+In a locked cluster, send `Authorization: Bearer TOKEN`. Each request names the scope that it needs;
+`admin` includes `downloads`."""
+
+SECURITY_SCHEMES: Json = {
+    "token": {"type": "http", "scheme": "bearer", "description": "From `ariacluster token create`."}
+}
 
 PAGE_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
@@ -54,7 +61,7 @@ FILES = {"page.html": "text/html", "page.js": "text/javascript", "page.css": "te
 
 def operations() -> list[Operation]:
     """Return the descriptions of all requests."""
-    modules = (tasks, nodes, files, settings, cluster, history, events, metrics, health)
+    modules = (tasks, nodes, files, settings, cluster, lock, history, events, metrics, health)
     return [operation for module in modules for operation in module.routes.operations] + routes.operations
 
 
@@ -80,7 +87,11 @@ def document() -> Json:
         },
         "servers": [{"url": "/"}],
         "paths": described,
-        "components": {"schemas": dict(sorted(components.items())), "headers": HEADERS},
+        "components": {
+            "schemas": dict(sorted(components.items())),
+            "headers": HEADERS,
+            "securitySchemes": SECURITY_SCHEMES,
+        },
     }
 
 
@@ -101,6 +112,8 @@ def _operation(operation: Operation, schemas: Schemas) -> Json:
         "operationId": _operation_id(operation),
         "tags": [operation.path.split("/")[1].split(".")[0]],
         "summary": operation.summary,
+        # The empty alternative stands for an open cluster.
+        "security": [] if operation.scope == "public" else [{"token": [operation.scope]}, {}],
         "parameters": [_parameter(parameter) for parameter in operation.all_parameters()],
         "responses": _successes(operation, schemas) | _errors(operation, schemas),
     }
@@ -188,24 +201,26 @@ def _file(name: str) -> bytes:
     return resources.files(__package__).joinpath("docs_page", name).read_bytes()
 
 
-@routes.operation("get", paths.OPENAPI, "Get this API's OpenAPI document", dict[str, Any], local=True)
+@routes.operation("get", paths.OPENAPI, "Get this API's OpenAPI document", dict[str, Any], local=True, scope="public")
 async def openapi(request: web.Request) -> web.Response:
     check_query(request)
     return web.Response(body=_encoded(), content_type="application/json")
 
 
-@routes.operation("get", paths.DOCS, "Show this API in the browser", ("text/html", str), local=True)
+@routes.operation("get", paths.DOCS, "Show this API in the browser", ("text/html", str), local=True, scope="public")
 async def page(request: web.Request) -> web.Response:
     check_query(request)
     return _page("page.html")
 
 
 @routes.get(paths.DOCS + "/page.js")
+@needs("public")
 async def script(_: web.Request) -> web.Response:
     return _page("page.js")
 
 
 @routes.get(paths.DOCS + "/page.css")
+@needs("public")
 async def style(_: web.Request) -> web.Response:
     return _page("page.css")
 

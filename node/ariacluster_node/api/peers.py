@@ -17,6 +17,7 @@ from ariacluster.protocol.allowed_networks import is_this_machine
 from ariacluster_node.api.client_limits import messages
 from ariacluster_node.api.request_parsing import parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
+from ariacluster_node.api.route_declarations import needs
 from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
@@ -51,6 +52,7 @@ async def certificate(request: web.Request) -> web.Response:
 
 
 @routes.post(paths.PEER_JOIN)
+@needs("public")
 async def join(request: web.Request) -> web.Response:
     """Admit a node, or tell a member who the others are."""
     services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
@@ -60,6 +62,7 @@ async def join(request: web.Request) -> web.Response:
 
 
 @routes.post(paths.PEER_NODES)
+@needs("public")
 async def exchange_nodes(request: web.Request) -> web.Response:
     """Return the nodes that this one knows, and remember the sender at the address that its connection comes from."""
     sender = await parse_body(request, NodeInfo)

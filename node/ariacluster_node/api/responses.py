@@ -12,7 +12,7 @@ from ariacluster_node.api.services import Services
 
 
 def error_response(error: AriaClusterError) -> web.Response:
-    headers = {"Retry-After": "1"} if error.status == 503 else None
+    headers = {401: {"WWW-Authenticate": "Bearer"}, 503: {"Retry-After": "1"}}.get(error.status)
     body = msgspec.json.encode(problem_of(error))
     return web.Response(body=body, status=error.status, content_type=CONTENT_TYPE, headers=headers)
 

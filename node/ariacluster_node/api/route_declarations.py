@@ -1,7 +1,7 @@
 """Declare routes together with their description for the OpenAPI document."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -20,13 +20,35 @@ from ariacluster.domain.errors import (
     PayloadTooLarge,
     RequestTimeout,
     TaskNotFound,
+    Unauthorized,
     UnknownOutcome,
     UnsupportedCommand,
     UnsupportedMediaType,
 )
 from ariacluster.protocol import routes as paths
+from ariacluster.protocol.access import Scope
 
 Json = dict[str, Any]
+
+RouteScope = Scope | Literal["public"]
+"""The scope that a route needs in a locked cluster."""
+
+_SCOPES: dict[Handler, RouteScope] = {}
+
+
+def needs(scope: RouteScope) -> Callable[[Handler], Handler]:
+    """Declare the scope of a handler that has no `Operation`."""
+
+    def declare(handler: Handler) -> Handler:
+        _SCOPES[handler] = scope
+        return handler
+
+    return declare
+
+
+def scope_of(handler: Handler) -> RouteScope:
+    """Return the scope that a handler needs: `admin`, unless it declares another."""
+    return _SCOPES.get(handler, "admin")
 
 
 class Parameter(NamedTuple):
@@ -57,6 +79,7 @@ class Operation(NamedTuple):
     headers: Sequence[str] = ()
     body_required: bool = True
     local: bool = False
+    scope: RouteScope = "admin"
 
     @property
     def is_read(self) -> bool:
@@ -68,6 +91,8 @@ class Operation(NamedTuple):
 
     def all_errors(self) -> set[type[AriaClusterError]]:
         errors = set(self.errors).union(ALWAYS, WITH_BODY if self.body is not None else ())
+        if self.scope != "public":
+            errors.add(Unauthorized)
         if not self.local:
             errors.update(READS if self.is_read else WRITES)
         for parameter in self._implied_id():
@@ -136,6 +161,6 @@ class Routes(web.RouteTableDef):
             for address in filter(None, (path, alias)):
                 self.operations.append(Operation(method, address, summary, response, **fields))
                 self.route(method.upper(), pattern or address)(handler)
-            return handler
+            return needs(self.operations[-1].scope)(handler)
 
         return add

@@ -11,6 +11,7 @@ from ariacluster.messages import to_text
 from ariacluster.protocol import host_check
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster.protocol.routes import JSON_RPC, OUTGOING, XML_RPC
+from ariacluster_node.api.services import SERVICES
 
 log = structlog.get_logger()
 
@@ -24,7 +25,8 @@ class RequestGuard:
     """Check each request before its handler runs.
 
     `admission`: networks to accept requests from. `rpc_port`: the port that serves only aria2's RPC; 0 for none.
-    `has_rpc_secret`: pages of any website may call the RPC, because each call needs the secret.
+    `has_rpc_secret`: pages of any website may call the RPC, because each call needs the secret. The same holds
+    in a locked cluster.
     """
 
     def __init__(
@@ -70,7 +72,8 @@ class RequestGuard:
             raise Forbidden("security.outgoing", field=OUTGOING)
         host, fetch_site = self._host(request), request.headers.get("Sec-Fetch-Site", "none")
         if origins := request.headers.getall("Origin", []):
-            is_trusted = is_rpc and (self._has_rpc_secret or self._hosts.is_nearby(origins[0]))
+            needs_secret = self._has_rpc_secret or request.app[SERVICES].authenticator.lock is not None
+            is_trusted = is_rpc and (needs_secret or self._hosts.is_nearby(origins[0]))
             if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
                 raise Forbidden("security.foreign_origin", field="Origin")
         elif request.method not in SAFE_METHODS and fetch_site not in ("none", "same-origin"):

@@ -15,6 +15,8 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.lock.authentication import Authenticator
+from ariacluster_node.lock.service import LockService
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.tasks.actions import TaskActions
@@ -49,6 +51,8 @@ class Services:
     usage: UsageMeter
     notifications: Notifications
     peer_addresses: PeerAddresses
+    authenticator: Authenticator
+    lock: LockService
     owner_token: str
     """See `routes.OWNER_TOKEN`."""
     possibly_stale: bool = False
@@ -85,6 +89,7 @@ async def write_services(request: web.Request, *, fall_back: bool = False) -> Se
     """
     services = request.app[SERVICES]
     await services.replica.sync_for_write(fall_back=fall_back)
+    services.authenticator.check_again()
     if services.replica.standalone and (task_id := request.match_info.get("id")):
         services.replica.check_own(services.task_actions.find(task_id).id)
     return services

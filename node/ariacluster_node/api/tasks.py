@@ -1,7 +1,5 @@
 """Handlers for tasks and the status of the cluster."""
 
-import hmac
-
 from aiohttp import web
 
 from ariacluster.domain.errors import (
@@ -28,6 +26,7 @@ from ariacluster.protocol.requests import (
     TrustRequest,
 )
 from ariacluster_node.api import client_limits
+from ariacluster_node.api.authorization import has_owner_header
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.request_parsing import (
     MAX_BODY_BYTES,
@@ -52,6 +51,7 @@ from ariacluster_node.api.route_declarations import (
     Parameter,
     Routes,
     integer,
+    needs,
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 
@@ -85,7 +85,7 @@ MIN_SIZE = Parameter("min_size", "Only completed tasks with at least this many b
 EXAMPLE_TASK = {"url": "https://example.com/file.iso", "dir": "iso", "priority": "high"}
 
 
-@routes.operation("get", paths.STATUS, "Get the status of the cluster", resources.StatusResource)
+@routes.operation("get", paths.STATUS, "Get the status of the cluster", resources.StatusResource, scope="downloads")
 async def status(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.cluster_status.status())
@@ -103,11 +103,12 @@ async def status(request: web.Request) -> web.Response:
     parameters=(KEY,),
     errors=(Conflict, Duplicate),
     headers=("Location",),
+    scope="downloads",
 )
 async def submit(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
     create = await parse_body(request, TaskCreate, max_bytes=MAX_SUBMIT_BYTES)
-    task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=_is_from_owner(request))
+    task_id = await services.submissions.submit(create, _idempotency_key(request), by_owner=has_owner_header(request))
     task = services.task_actions.show(task_id)
     return json_response(
         task, status=202 if task.unsynced else 201, headers={"Location": paths.TASK.format(id=task.id)}
@@ -122,11 +123,12 @@ async def submit(request: web.Request) -> web.Response:
     body=BatchRequest,
     example={"tasks": [EXAMPLE_TASK, {"url": "https://example.com/other.iso"}]},
     parameters=(KEY,),
+    scope="downloads",
 )
 async def batch(request: web.Request) -> web.Response:
     async with parse_batch(request, BatchRequest, max_bytes=MAX_BATCH_BYTES) as body:
         submissions, key = request.app[SERVICES].submissions, _idempotency_key(request)
-        return json_response(await submissions.submit_all(body.tasks, key, by_owner=_is_from_owner(request)))
+        return json_response(await submissions.submit_all(body.tasks, key, by_owner=has_owner_header(request)))
 
 
 @routes.operation(
@@ -137,6 +139,7 @@ async def batch(request: web.Request) -> web.Response:
     body=ImportRequest,
     example={"text": "https://example.com/a.iso\n  dir=iso\n", "defaults": {"priority": "low"}},
     parameters=(KEY,),
+    scope="downloads",
 )
 async def import_list(request: web.Request) -> web.Response:
     async with parse_batch(request, ImportRequest, max_bytes=MAX_BATCH_BYTES) as body:
@@ -150,6 +153,7 @@ async def import_list(request: web.Request) -> web.Response:
     resources.BulkResult,
     body=BulkRequest,
     example={"action": "retry", "matching": {"state": ["failed"]}},
+    scope="downloads",
 )
 async def bulk(request: web.Request) -> web.Response:
     async with parse_batch(request, BulkRequest) as body:
@@ -186,6 +190,7 @@ async def bulk(request: web.Request) -> web.Response:
     ),
     errors=(NotFound, Conflict),
     headers=PAGED,
+    scope="downloads",
 )
 async def list_tasks(request: web.Request) -> web.Response:
     query = request.query
@@ -213,7 +218,7 @@ async def list_tasks(request: web.Request) -> web.Response:
     return read_response(services, page.tasks, paging_headers(request, page.total, page.cursor))
 
 
-@routes.operation("get", paths.TASK, "Get a task", resources.TaskResource, pattern=ANY_TASK)
+@routes.operation("get", paths.TASK, "Get a task", resources.TaskResource, pattern=ANY_TASK, scope="downloads")
 async def show(request: web.Request) -> web.Response:
     services = await read_services(request)
     return read_response(services, services.task_actions.show(request.match_info["id"]))
@@ -225,6 +230,7 @@ async def show(request: web.Request) -> web.Response:
     "Get pieces, files and servers of a running download",
     resources.LiveResource,
     errors=(Unavailable,),
+    scope="downloads",
 )
 async def live(request: web.Request) -> web.Response:
     """If another member forwards the request, skip the read barrier: that member has just passed it."""
@@ -243,6 +249,7 @@ async def live(request: web.Request) -> web.Response:
     example={"priority": "urgent", "tags": {"place": "attic"}},
     errors=(InvalidTransition,),
     pattern=ANY_TASK,
+    scope="downloads",
 )
 async def edit(request: web.Request) -> web.Response:
     patch = await parse_body(request, TaskPatch)
@@ -258,6 +265,7 @@ async def edit(request: web.Request) -> web.Response:
     parameters=(Parameter("data", "Delete its files, too.", FLAG),),
     errors=(InvalidTransition,),
     pattern=ANY_TASK,
+    scope="downloads",
 )
 async def remove(request: web.Request) -> web.Response:
     data = bool_param(request, "data")
@@ -274,6 +282,7 @@ async def remove(request: web.Request) -> web.Response:
     body=MoveRequest,
     example={"node": "nas"},
     errors=(InvalidTransition,),
+    scope="downloads",
 )
 async def move(request: web.Request) -> web.Response:
     body = await parse_body(request, MoveRequest)
@@ -292,6 +301,7 @@ async def move(request: web.Request) -> web.Response:
     body=RelinkRequest,
     example={"url": "https://mirror.example.com/file.iso"},
     errors=(InvalidTransition,),
+    scope="downloads",
 )
 async def relink(request: web.Request) -> web.Response:
     body = await parse_body(request, RelinkRequest)
@@ -305,6 +315,7 @@ async def relink(request: web.Request) -> web.Response:
     "Keep a file that was taken for an error page",
     resources.TaskResource,
     errors=(InvalidTransition,),
+    scope="downloads",
 )
 async def keep(request: web.Request) -> web.Response:
     services = await write_services(request, fall_back=True)
@@ -319,6 +330,7 @@ async def keep(request: web.Request) -> web.Response:
     body=TrustRequest,
     example={"hosts": ["login.example.com"], "user": "ann", "password": "secret"},
     errors=(InvalidTransition,),
+    scope="downloads",
 )
 async def trust(request: web.Request) -> web.Response:
     body = await parse_body(request, TrustRequest)
@@ -337,18 +349,16 @@ for action in paths.TASK_ACTIONS:
         paths.TASK_ACTION.replace("{action}", action),
         SUMMARIES.get(action, f"{action.capitalize()} a task"),
     )
-    routes.operations.append(Operation("post", path, summary, resources.TaskResource, errors=(InvalidTransition,)))
+    routes.operations.append(
+        Operation("post", path, summary, resources.TaskResource, errors=(InvalidTransition,), scope="downloads")
+    )
 
 
 @routes.post(ANY_TASK_ACTION)
+@needs("downloads")
 async def run_action(request: web.Request) -> web.Response:
     services = await write_services(request, fall_back=True)
     return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
-
-
-def _is_from_owner(request: web.Request) -> bool:
-    given = request.headers.get(paths.OWNER_TOKEN, "")
-    return bool(given) and given.isascii() and hmac.compare_digest(given, request.app[SERVICES].owner_token)
 
 
 def _idempotency_key(request: web.Request) -> str | None:

@@ -14,6 +14,7 @@ from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FINAL, TRANSITIONS, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
+from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
@@ -29,6 +30,7 @@ from ariacluster_node.aria2_rpc.tell_status import (
     servers_of,
     uris_of,
 )
+from ariacluster_node.lock.authentication import Principal
 from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
@@ -104,11 +106,12 @@ def check_parameters(given: Sequence[Any], expected: Sequence[Parameter]) -> lis
 
 
 class Method(NamedTuple):
-    """`sync`: the state must include all earlier writes."""
+    """`sync`: the state must include all earlier writes. `scope`: needed in a locked cluster."""
 
     run: Callable[..., Awaitable[Any]]
     parameters: tuple[Parameter, ...] = ()
     sync: bool = True
+    scope: Scope = "downloads"
 
 
 class Call(NamedTuple):
@@ -118,15 +121,18 @@ class Call(NamedTuple):
 
 class Caller(NamedTuple):
     """The sender of a request. `client`: see `quotas.client_of`. `received_at`: monotonic time in seconds. `may_change`:
-    whether methods that change something are allowed."""
+    whether methods that change something are allowed. `identify` returns the sender by the request's headers. `act_as`: see
+    `authorization.act_as`."""
 
     client: str
     received_at: float
     may_change: bool
+    identify: Callable[[], Principal]
+    act_as: Callable[[Principal], None]
 
 
 class Aria2Methods:
-    """`secret`: sent by clients as `token:`; empty if anyone may call."""
+    """`secret`: sent by clients as `token:`; empty if there is none. A locked cluster also accepts its tokens there."""
 
     def __init__(self, services: Services, lists: TaskLists, status_reader: StatusReader, *, secret: str = "") -> None:
         self._services = services
@@ -135,7 +141,7 @@ class Aria2Methods:
         self._status_reader = status_reader
         self._global_options = aria2_options.GlobalOptions(services.replica)
         self._secret = Secret(secret)
-        self.has_secret = bool(secret)
+        self._has_secret = bool(secret)
         self.turn = asyncio.Lock()
         """Lets one long response continue per iteration of the event loop. Otherwise, other work would wait for all of them."""
         self._synced_at = float("-inf")
@@ -164,7 +170,7 @@ class Aria2Methods:
             "aria2.changeUri": Method(self._change_uri, (GID, FILE_NUMBER, URIS, URIS, POSITION)),
             "aria2.changeOption": Method(self._change_option, (GID, STRUCT)),
             "aria2.getGlobalOption": Method(self._get_global_option),
-            "aria2.changeGlobalOption": Method(self._change_global_option, (STRUCT,)),
+            "aria2.changeGlobalOption": Method(self._change_global_option, (STRUCT,), scope="admin"),
             "aria2.purgeDownloadResult": Method(self._purge),
             "aria2.removeDownloadResult": Method(self._remove_result, (GID,)),
             "aria2.getVersion": Method(self._get_version, sync=False),
@@ -177,6 +183,11 @@ class Aria2Methods:
             "system.listNotifications": Method(self._list_notifications, sync=False),
         }
 
+    @property
+    def needs_secret(self) -> bool:
+        """Whether each call needs a token or the secret."""
+        return self._has_secret or self._services.authenticator.lock is not None
+
     def cost_of(self, name: str) -> int:
         """Return the number of calls that a method counts as in the budget of a request."""
         return CHANGE_ALL_COST if name.endswith(CHANGES_ALL) else 1
@@ -186,8 +197,10 @@ class Aria2Methods:
         name, parameters, token = call.name, call.parameters, ""
         if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
             token, *parameters = parameters
-        if not name.startswith("system."):
-            self._secret.check(token.removeprefix(TOKEN), caller.client, time.monotonic())
+        principal = (
+            Principal("downloads") if name.startswith("system.") else self._identify(token.removeprefix(TOKEN), caller)
+        )
+        caller.act_as(principal)
         method = self.methods.get(name)
         if method is None:
             raise RpcError(f"No such method: {name}")
@@ -195,11 +208,26 @@ class Aria2Methods:
             raise RpcError("This GET request can only read. Use POST or a WebSocket.")
         arguments = check_parameters(parameters, method.parameters)
         try:
-            return await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
+            principal.require(method.scope)
+            result = await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
+            if name.startswith(READING):
+                self._services.authenticator.check_again()
         except (Unavailable, UnknownOutcome) as error:
             raise RpcUnavailable(error.detail) from None
         except AriaClusterError as error:
             raise RpcError(error.detail) from None
+        return result
+
+    def _identify(self, token: str, caller: Caller) -> Principal:
+        """Return the sender of one call. Raises `RpcError` for a stranger."""
+        authenticator = self._services.authenticator
+        principal = authenticator.identify(token) if token else caller.identify()
+        if self._has_secret and (authenticator.lock is None or principal.scope is None):
+            self._secret.check(token, caller.client, time.monotonic())
+            return Principal("admin")
+        if principal.scope is None:
+            raise RpcError("Unauthorized")
+        return principal
 
     async def _run(self, method: Method, arguments: Sequence[Any], received_at: float, *, is_write: bool) -> Any:
         """Run a method once the state has all writes that any node had confirmed at `received_at`. If that can't be confirmed

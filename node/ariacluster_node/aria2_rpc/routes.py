@@ -1,4 +1,7 @@
-"""The paths `/jsonrpc` (POST, GET with JSONP, WebSocket) and `/rpc` (XML-RPC)."""
+"""The paths `/jsonrpc` (POST, GET with JSONP, WebSocket) and `/rpc` (XML-RPC).
+
+The routes are public, because each call has its own token. Notifications need none, as in aria2.
+"""
 
 import asyncio
 import re
@@ -11,7 +14,10 @@ from ariacluster.domain.task import MAX_TEXT
 from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
 from ariacluster_node.api import client_limits
+from ariacluster_node.api.authorization import act_as, end_with_lock, principal_of
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES, read_body
+from ariacluster_node.api.route_declarations import needs
+from ariacluster_node.api.services import SERVICES
 from ariacluster_node.aria2_rpc import json_rpc, xml_rpc
 from ariacluster_node.aria2_rpc.bounded_response import Response, Syntax
 from ariacluster_node.aria2_rpc.methods import Aria2Methods, Caller
@@ -46,7 +52,9 @@ def add_routes(app: web.Application, methods: Aria2Methods, notifier: Notifier) 
 
 
 @routes.post(JSON_RPC)
+@needs("public")
 async def post(request: web.Request) -> web.StreamResponse:
+    _follow_lock(request)
     body = await read_body(request, MAX_REQUEST_BYTES)
     response = _new_response(request, json_rpc.SYNTAX)
     status = await json_rpc.answer(response, body)
@@ -54,14 +62,16 @@ async def post(request: web.Request) -> web.StreamResponse:
 
 
 @routes.get(JSON_RPC)
+@needs("public")
 async def get(request: web.Request) -> web.StreamResponse:
     """Answer a GET, or open a WebSocket."""
+    _follow_lock(request)
     socket = web.WebSocketResponse(
         heartbeat=HEARTBEAT_S, max_msg_size=MAX_REQUEST_BYTES, timeout=CLOSE_TIMEOUT_S, compress=False
     )
     if socket.can_prepare(request):
         return await _serve_socket(request, socket)
-    has_secret = request.app[METHODS].has_secret
+    has_secret = request.app[METHODS].needs_secret
     # Anybody can make a browser or a node send a GET, so it may change things only with the secret or a checked Origin.
     response = _new_response(request, json_rpc.SYNTAX, may_change=has_secret or "Origin" in request.headers)
     status = await json_rpc.answer(response, json_rpc.request_of(request.query))
@@ -77,6 +87,7 @@ async def get(request: web.Request) -> web.StreamResponse:
 
 
 @routes.options(JSON_RPC)
+@needs("public")
 async def allow(request: web.Request) -> web.Response:
     """Answer the preflight request of a browser (CORS)."""
     response = _respond(request, b"", "text/plain")
@@ -87,7 +98,9 @@ async def allow(request: web.Request) -> web.Response:
 
 
 @routes.post(XML_RPC)
+@needs("public")
 async def post_xml(request: web.Request) -> web.StreamResponse:
+    _follow_lock(request)
     body = await read_body(request, MAX_REQUEST_BYTES)
     try:
         call = await finish_in_thread(xml_rpc.parse_call, body) if len(body) > LARGE_BYTES else xml_rpc.parse_call(body)
@@ -98,8 +111,23 @@ async def post_xml(request: web.Request) -> web.StreamResponse:
     return await client_limits.send_now(request, _respond(request, response.body, "text/xml"))
 
 
+def _follow_lock(request: web.Request) -> None:
+    """End a request to a locked cluster with the token in its header, and with the lock: it may come from another website,
+    which must not reach an open cluster."""
+    if request.app[SERVICES].authenticator.lock:
+        end_with_lock(request)
+        if (principal := principal_of(request)).scope:
+            act_as(request, principal)
+
+
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
-    caller = Caller(client_of(request.remote), time.monotonic(), may_change)
+    caller = Caller(
+        client_of(request.remote),
+        time.monotonic(),
+        may_change,
+        partial(principal_of, request),
+        partial(act_as, request),
+    )
     return Response(request.app[METHODS], caller, syntax, partial(client_limits.take_body, request))
 
 

@@ -118,6 +118,10 @@ class DataFolder:
         """Replace the permissions; on the disk when this returns."""
         await asyncio.to_thread(self._save, "owner-links.json", _SavedPermissions(tasks=tasks))
 
+    async def save_owner_token(self, token: str) -> None:
+        """Let everybody who can read this folder act as the node's owner. Raises `OSError`."""
+        await asyncio.to_thread(write_durably, self.path / "owner-token", token.encode(), mode=_PRIVATE_FILE)
+
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""
         try:

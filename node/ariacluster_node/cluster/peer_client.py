@@ -200,6 +200,9 @@ class PeerClient(Protocol):
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
 
+    async def confirm_access(self, api_address: str) -> None:
+        """Return once that node enforces all committed changes of the lock, and has them on its disk."""
+
     async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
         """Send an uploaded document; returns once it is on the other node's disk."""
 
@@ -350,6 +353,9 @@ class HttpPeerClient:
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         await self._post_json(api_address, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)
+
+    async def confirm_access(self, api_address: str) -> None:
+        await self._request("POST", api_address, routes.PEER_CONFIRM, timeout=NODES_TIMEOUT, max_bytes=MAX_JSON_BYTES)
 
     async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
         path = routes.PEER_DOCUMENT.format(digest=digest)

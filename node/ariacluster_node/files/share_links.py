@@ -1,6 +1,7 @@
 """Links to the files of a task that work without a login, until they expire or are revoked.
 
-A link is signed with the cluster's key, so every node can check it, and nothing is stored. The signature includes the
+A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
+So every node can check it, nothing is stored, and locking ends all links. The signature includes the
 task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
 leads to files that were downloaded again.
 """
@@ -31,7 +32,7 @@ class SharedFiles(NamedTuple):
 
 
 class ShareLinks:
-    """`key` returns the cluster's key, or None while this node belongs to no cluster."""
+    """`key` returns the signing key, or None while this node belongs to no cluster."""
 
     def __init__(self, replica: Replica, clock: Clock, key: Callable[[], bytes | None]) -> None:
         self._replica = replica

@@ -119,7 +119,8 @@ class LocalTable:
             self._adapted(command) for command, allowed in zip(proposal.commands, is_allowed, strict=True) if allowed
         )
         history, state.history = state.history, History()
-        applied = apply(state, replace(proposal, commands=commands))
+        # This node has checked the credential, and its lock may be newer than that of the state.
+        applied = apply(state, replace(proposal, commands=commands, credential=None))
         state.history = history
         for change in applied.changes:
             self._record(change)

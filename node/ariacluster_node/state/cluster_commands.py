@@ -45,7 +45,7 @@ from ariacluster_node.state.commands import (
     UpdateSettings,
 )
 from ariacluster_node.state.traffic_usage import add_usage, merge_usage
-from ariacluster_node.system.access import Invitation
+from ariacluster_node.system.access import Invitation, Lock
 
 MAX_INVITATIONS = 100
 """Invitations that are kept. Used and expired ones stay, so that a node can say why it refuses them."""
@@ -57,11 +57,26 @@ _LOCKED = Refusal("forbidden", "join.locked")
 def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
     if command.expected_version != state.access_version:
         return _ACCESS_CHANGED
+    if command.expected_notify not in (None, state.settings.notify):
+        return Refusal("conflict", "auth.plan_changed")
+    _note_lock_change(state, state.lock, command.lock)
     if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
         state.invitations = {}
     state.lock = command.lock
     state.access_version += 1
     return None
+
+
+def _note_lock_change(state: ClusterState, old: Lock | None, new: Lock | None) -> None:
+    if old and new and old.signing_key == new.signing_key:
+        if old.password_hash != new.password_hash:
+            state.note(Kind.PASSWORD_CHANGED)
+        for name in sorted(token.name for token in set(old.tokens) - set(new.tokens)):
+            state.note(Kind.TOKEN_REVOKED, detail=name)
+        for name in sorted(token.name for token in set(new.tokens) - set(old.tokens)):
+            state.note(Kind.TOKEN_CREATED, detail=name)
+    elif old or new:
+        state.note(Kind.CLUSTER_LOCKED if new else Kind.CLUSTER_UNLOCKED)
 
 
 def _invite(state: ClusterState, command: Invite, _at: int) -> Outcome:

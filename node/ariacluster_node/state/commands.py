@@ -347,10 +347,12 @@ class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
 
 class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
     """Replace the lock; None opens the cluster. Refused unless the state's `access_version` is `expected_version`, so that no
-    concurrent change is lost and no member slips in. A new password ends all invitations."""
+    concurrent change is lost and no member slips in. A new password ends all invitations. `expected_notify`: the same check
+    for the setting `notify`; None matches any."""
 
     lock: Lock | None
     expected_version: int
+    expected_notify: str | None = None
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
@@ -599,7 +601,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     `at`: the proposer's clock (ms since the epoch). `node`: its node id. `requested_by`: the client that asked for the
     change, empty if the cluster itself did. `version`: the command version that a node must understand to apply the
-    entry.
+    entry. `credential`: that of the client; all commands are refused unless the lock `accepts` it.
     """
 
     id: str
@@ -608,6 +610,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     commands: tuple[Command, ...]
     version: int = 1
     requested_by: str = ""
+    credential: bytes | None = None
 
 
 class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -44,7 +44,10 @@ from ariacluster_node.system.clock import Clock
 MAX_CLIENT_CHARS = 64
 
 CLIENT: ContextVar[str] = ContextVar("requested_by", default="")
-"""Who sent the API request, in at most `MAX_CLIENT_CHARS` characters. Empty in background tasks."""
+"""Who sent the API request, in at most `MAX_CLIENT_CHARS` characters and a token's name. Empty in background tasks."""
+
+CREDENTIAL: ContextVar[bytes | None] = ContextVar("credential", default=None)
+"""The credential of the API request; see `Proposal`."""
 
 
 log = structlog.get_logger()
@@ -544,6 +547,7 @@ class Replica:
             at=self._clock.now(),
             node=self.node_id,
             requested_by=CLIENT.get(),
+            credential=CREDENTIAL.get(),
             commands=commands,
             version=required_version(commands),
         )

@@ -17,12 +17,16 @@ from ariacluster_node.state.cluster_state import Change, ClusterState, drop_olde
 from ariacluster_node.state.commands import AttemptCommand, Command, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
+from ariacluster_node.system.access import accepts
 
 MAX_REMEMBERED_PROPOSALS = 65_536
 """Minimum number of proposal ids that are remembered: more than can be in flight while a caller retries."""
 
 FAULT = Refusal("internal", "refused.bug")
 """The outcome of a command that raised an exception: the same on every node, whatever was raised."""
+
+UNAUTHORIZED = Refusal("unauthorized", "auth.token_needed")
+"""The outcome of a write that a node accepted before it knew of the lock, a new password or a revocation."""
 
 TASK_HANDLERS = task_commands.HANDLERS | file_commands.HANDLERS
 """Handlers of the commands that need an existing task."""
@@ -53,7 +57,10 @@ def apply(state: ClusterState, proposal: Proposal) -> ApplyResult:
     state.command_version = max(state.command_version, proposal.version)
     settings, at = state.settings, min(max(proposal.at, 0), LATEST_MS)
     faults: list[Exception] = []
-    outcomes = tuple(_execute(state, command, at, faults) for command in proposal.commands)
+    is_allowed = accepts(state.lock, proposal.credential)
+    outcomes = tuple(
+        _execute(state, command, at, faults) if is_allowed else UNAUTHORIZED for command in proposal.commands
+    )
     state.recent_proposals[proposal.id] = outcomes
     drop_oldest(state.recent_proposals, MAX_REMEMBERED_PROPOSALS)
     state.forget_old_removals()

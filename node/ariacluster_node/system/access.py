@@ -1,8 +1,12 @@
 """The values that decide who may use a cluster: its members' certificates, its lock, tokens and invitations."""
 
+import hashlib
 from typing import Literal
 
 import msgspec
+
+ANONYMOUS = b""
+"""The credential of a request to an open node; see `accepts`."""
 
 
 class Token(msgspec.Struct, frozen=True):
@@ -22,8 +26,24 @@ class Lock(msgspec.Struct, frozen=True):
     signing_key: bytes
     tokens: tuple[Token, ...] = ()
 
+    @property
+    def login_digest(self) -> bytes:
+        """The credential of all logins. It changes whenever the password is set, because each hash has its own salt."""
+        return hashlib.sha256(self.password_hash.encode()).digest()
+
     def __repr__(self) -> str:  # without the secrets, which must never be logged
         return "Lock()"
+
+
+def accepts(lock: Lock | None, credential: bytes | None) -> bool:
+    """Return whether a credential that a node has checked before also holds under this lock.
+
+    `credential`: a token's digest, a `login_digest`, or `ANONYMOUS`. None for senders that no lock keeps out, such as the
+    owner and the nodes themselves.
+    """
+    if lock is None or credential is None:
+        return True
+    return credential == lock.login_digest or any(token.digest == credential for token in lock.tokens)
 
 
 class Access(msgspec.Struct, frozen=True):

@@ -78,6 +78,9 @@ class FakePeerClient:
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         await (await self._call("transfer_leadership", api_address)).services.leadership.transfer(node, relayed=True)
 
+    async def confirm_access(self, api_address: str) -> None:
+        await (await self._call("confirm_access", api_address)).services.lock.confirm()
+
     async def send_document(self, api_address: str, digest: str, data: bytes) -> None:
         await (await self._call("send_document", api_address)).documents.accept(digest, data)
 

@@ -45,6 +45,11 @@ EVENT_ICONS: dict[str, tuple[str, str]] = {
     "settings_changed": ("settings", "plain"),
     "cluster_imported": ("merge", "ok"),
     "cluster_merged": ("merge", "ok"),
+    "cluster_locked": ("lock", "ok"),
+    "cluster_unlocked": ("lock-open", "warn"),
+    "password_changed": ("lock", "ok"),
+    "token_created": ("lock", "ok"),
+    "token_revoked": ("lock", "ok"),
 }
 """Icon and tone by kind. Kinds that only newer nodes know get a neutral icon."""
 
@@ -54,7 +59,7 @@ EVENT_FILTERS: dict[str, tuple[str, ...]] = {
     "tasks": tuple(kind for kind in EVENT_ICONS if kind.startswith(("task_", "files_"))),
     "nodes": tuple(kind for kind in EVENT_ICONS if kind.startswith("node_")),
     "leader": tuple(kind for kind in EVENT_ICONS if kind.startswith(("leader_", "majority_", "cluster_"))),
-    "settings": ("settings_changed", "node_limits_changed"),
+    "settings": ("settings_changed", "node_limits_changed", "password_changed", "token_created", "token_revoked"),
 }
 """The filters of the activity page, with the kinds that each one shows."""
 

@@ -52,6 +52,8 @@ const fields = (schema) => {
 const operation = (path, method, about) => {
   const body = make("div");
   const part = (title, ...children) => body.append(make("h3", title), ...children);
+  const scope = about.security[0]?.token[0];
+  part("In a locked cluster", make("p", scope ? `Needs a token with the scope ${scope}.` : "Needs no token."));
   if (about.parameters.length) {
     part(
       "Parameters",

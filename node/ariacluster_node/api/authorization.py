@@ -1,0 +1,95 @@
+"""Check each request's credential against the scope of its route, and end requests whose credential ends."""
+
+from collections.abc import Callable, Hashable
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from ariacluster.protocol import routes as paths
+from ariacluster_node.api.client_limits import abort_connection
+from ariacluster_node.api.peers import is_from_member
+from ariacluster_node.api.route_declarations import scope_of
+from ariacluster_node.api.services import SERVICES
+from ariacluster_node.lock.authentication import MEMBER, OWNER, Principal
+from ariacluster_node.state import replica
+from ariacluster_node.system.access import Lock, accepts
+
+Conditions = dict[Hashable, Callable[[Lock | None], bool]]
+"""The tests that a new lock must pass for a request to continue. The keys keep a WebSocket from adding one per call."""
+
+_CONDITIONS: web.RequestKey[Conditions] = web.RequestKey("access_conditions")
+_RUNNING: web.AppKey[dict[int, web.Request]] = web.AppKey("running_requests")
+
+
+def add_to(app: web.Application) -> None:
+    """Prepare `app` for `authorization_middleware`."""
+    local_node = app[SERVICES].local_node
+    app[_RUNNING] = {}
+
+    def end_unauthorized() -> None:
+        for request in list(app[_RUNNING].values()):
+            # A complete write gets its response, because it may be the change itself. The state machine checks it again.
+            if request.method not in ("GET", "HEAD") and request.content.is_eof():
+                continue
+            if not all(holds(local_node.access.lock) for holds in request[_CONDITIONS].values()):
+                abort_connection(request)
+
+    local_node.watch_access(end_unauthorized)
+
+
+@web.middleware
+async def authorization_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Raise `Unauthorized` or `Forbidden` before the handler runs or the body is read."""
+    request[_CONDITIONS] = {}
+    scope = "public" if request.match_info.http_exception else scope_of(request.match_info.handler)
+    if scope == "public":
+        act_as(request, Principal(None))
+    else:
+        principal = principal_of(request)
+        principal.require(scope)
+        act_as(request, principal)
+    request.app[_RUNNING][id(request)] = request
+    try:
+        return await handler(request)
+    finally:
+        del request.app[_RUNNING][id(request)]
+
+
+def principal_of(request: web.Request) -> Principal:
+    """Return the sender. A token comes before the owner's header, so that the owner can try out what it allows."""
+    if is_from_member(request):
+        return MEMBER
+    authenticator = request.app[SERVICES].authenticator
+    scheme, _, secret = request.headers.get("Authorization", "").partition(" ")
+    token = secret.strip() if scheme.lower() == "bearer" else ""
+    if not (token and authenticator.lock) and has_owner_header(request):
+        return OWNER
+    return authenticator.identify(token)
+
+
+def has_owner_header(request: web.Request) -> bool:
+    """Return whether the node's own user sends the request, and not a program that acts for others."""
+    return request.app[SERVICES].authenticator.is_owner_token(request.headers.get(paths.OWNER_TOKEN, ""))
+
+
+def act_as(request: web.Request, principal: Principal) -> None:
+    """Make the following writes in this sender's name, and end the request when its credential ends."""
+    replica.CLIENT.set(_requested_by(request, principal.token_name))
+    replica.CREDENTIAL.set(principal.credential)
+    if not principal.is_owner:
+        request[_CONDITIONS][principal.credential] = lambda lock: accepts(lock, principal.credential)
+
+
+def end_with_lock(request: web.Request) -> None:
+    """End the request when the cluster is locked, locked again or unlocked."""
+    before = request.app[SERVICES].authenticator.lock
+    request[_CONDITIONS]["lock"] = lambda lock: (lock and lock.signing_key) == (before and before.signing_key)
+
+
+def _requested_by(request: web.Request, token_name: str) -> str:
+    """Return the sender for the history: `CLIENT ADDRESS [TOKEN]`. A client names itself, so its name can't have brackets."""
+    address = (request.remote or "").removeprefix("::ffff:")
+    header = request.headers.get(paths.CLIENT, "")
+    client = "".join(char for char in header if char.isprintable() and char.isascii() and char not in "[]").strip()
+    sender = f"{client[: replica.MAX_CLIENT_CHARS - len(address) - 1]} {address}" if client else address
+    return sender[: replica.MAX_CLIENT_CHARS] + (f" [{token_name}]" if token_name else "")

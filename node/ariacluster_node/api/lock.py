@@ -1,0 +1,168 @@
+"""Handlers for the lock, the password, logins and tokens."""
+
+from aiohttp import web
+
+from ariacluster.domain.errors import Conflict, NotFound, TooManyGuesses, Unauthorized
+from ariacluster.protocol import access
+from ariacluster.protocol import routes as paths
+from ariacluster.protocol.resources import NamedId
+from ariacluster_node.api.authorization import principal_of
+from ariacluster_node.api.peers import require_member
+from ariacluster_node.api.request_parsing import check_query, parse_body
+from ariacluster_node.api.responses import json_response, read_response
+from ariacluster_node.api.route_declarations import ID, Parameter, Routes
+from ariacluster_node.api.services import SERVICES, read_services, write_services
+from ariacluster_node.lock.service import LockService
+
+routes = Routes()
+
+MAX_LOGIN_BYTES = 16 * 1024
+"""Enough for the longest password with every character escaped."""
+
+NO_STORE = {"Cache-Control": "no-store"}
+
+EXAMPLE_PASSWORD = "correct horse battery staple"
+
+
+@routes.operation(
+    "get",
+    paths.ACCESS,
+    "Check whether the cluster is locked, and what your token allows",
+    access.AccessResource,
+    local=True,
+    scope="public",
+)
+async def show_access(request: web.Request) -> web.Response:
+    check_query(request)
+    principal, node = principal_of(request), request.app[SERVICES].local_node
+    resource = access.AccessResource(
+        locked=node.access.lock is not None,
+        scope=principal.scope,
+        owner=principal.is_owner,
+        cluster_id=node.membership.cluster_id if node.membership else "",
+        node=NamedId(node.member.id, node.member.name),
+        version=node.member.version,
+    )
+    return json_response(resource, headers=NO_STORE)
+
+
+@routes.operation(
+    "post",
+    paths.LOGIN,
+    "Exchange the password for a session",
+    access.SessionResource,
+    body=access.LoginRequest,
+    example={"password": EXAMPLE_PASSWORD},
+    errors=(Unauthorized, TooManyGuesses, Conflict),
+    local=True,
+    scope="public",
+)
+async def login(request: web.Request) -> web.Response:
+    body = await parse_body(request, access.LoginRequest, max_bytes=MAX_LOGIN_BYTES)
+    session = await request.app[SERVICES].lock.login(body.password, _address_of(request, body.visitor))
+    return json_response(session, headers=NO_STORE)
+
+
+@routes.operation(
+    "get", paths.CLUSTER_LOCK, "Show what to check before locking (owner token only)", access.LockPlanResource
+)
+async def plan(request: web.Request) -> web.Response:
+    principal_of(request).require_owner()
+    check_query(request, "fresh")
+    services = await read_services(request)
+    return read_response(services, services.lock.plan())
+
+
+@routes.operation(
+    "post",
+    paths.CLUSTER_LOCK,
+    "Lock the cluster, or renew its lock (owner token only)",
+    access.AccessChangeResource,
+    body=access.LockRequest,
+    example={"password": EXAMPLE_PASSWORD, "confirm": "0123456789abcdef"},
+    errors=(Conflict,),
+)
+async def lock(request: web.Request) -> web.Response:
+    principal_of(request).require_owner()
+    body = await parse_body(request, access.LockRequest)
+    service = await _lock_service(request)
+    return json_response(await service.lock(body.password, body.confirm))
+
+
+@routes.operation("delete", paths.CLUSTER_LOCK, "Unlock the cluster", access.AccessChangeResource, errors=(Conflict,))
+async def unlock(request: web.Request) -> web.Response:
+    service = await _lock_service(request)
+    return json_response(await service.unlock())
+
+
+@routes.operation(
+    "put",
+    paths.CLUSTER_PASSWORD,
+    "Change the password, and end all logins",
+    access.AccessChangeResource,
+    body=access.PasswordRequest,
+    example={"password": EXAMPLE_PASSWORD, "old_password": "the old password"},
+    errors=(TooManyGuesses, Conflict),
+)
+async def change_password(request: web.Request) -> web.Response:
+    body = await parse_body(request, access.PasswordRequest)
+    if body.old_password is None:
+        principal_of(request).require_owner()
+    service, address = await _lock_service(request), _address_of(request, body.visitor)
+    return json_response(await service.change_password(body.password, body.old_password, address))
+
+
+@routes.operation("get", paths.TOKENS, "List tokens", list[access.TokenResource])
+async def list_tokens(request: web.Request) -> web.Response:
+    check_query(request, "fresh")
+    services = await read_services(request)
+    return read_response(services, services.lock.tokens())
+
+
+@routes.operation(
+    "post",
+    paths.TOKENS,
+    "Create a token",
+    access.NewTokenResource,
+    status=201,
+    body=access.TokenRequest,
+    example={"name": "sonarr", "scope": "downloads"},
+    errors=(Conflict,),
+)
+async def create_token(request: web.Request) -> web.Response:
+    body = await parse_body(request, access.TokenRequest)
+    service = await _lock_service(request)
+    return json_response(await service.create_token(body.name, body.scope), status=201, headers=NO_STORE)
+
+
+@routes.operation(
+    "delete",
+    paths.TOKEN,
+    "Revoke a token, and close its streams",
+    access.AccessChangeResource,
+    parameters=(Parameter("name", "The token's name.", ID, "path"),),
+    errors=(NotFound, Conflict),
+)
+async def revoke_token(request: web.Request) -> web.Response:
+    service = await _lock_service(request)
+    return json_response(await service.revoke_token(request.match_info["name"]))
+
+
+@routes.post(paths.PEER_CONFIRM)
+async def confirm(request: web.Request) -> web.Response:
+    """Answer a member that has changed the lock, once this node enforces the change."""
+    require_member(request)
+    await request.app[SERVICES].lock.confirm()
+    return json_response({"message": "confirmed"})
+
+
+async def _lock_service(request: web.Request) -> LockService:
+    """Return the service for a change, once this node knows which members are online."""
+    services = await write_services(request)
+    await services.heartbeats.refresh()
+    return services.lock
+
+
+def _address_of(request: web.Request, visitor: str) -> str:
+    """Return the address that a wrong password counts against. Only the node's own web app may name another one."""
+    return visitor if visitor and principal_of(request).is_owner else request.remote or ""

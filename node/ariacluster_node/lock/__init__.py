@@ -1,0 +1,9 @@
+"""The cluster's lock: its password, logins and tokens.
+
+Entry points: `authentication.py` tells who sends a request; `service.py` changes the lock.
+
+Invariants:
+- Each node checks credentials by itself, without a leader, against `LocalNode.access`.
+- The state machine checks a write's credential again, because the node that accepted it may have missed a change.
+- Neither the sender's address nor the cluster key grants anything in a locked cluster.
+"""

@@ -1,0 +1,235 @@
+"""Lock and unlock the cluster, log in, and change the password and the tokens."""
+
+import asyncio
+import hashlib
+import re
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, Unauthorized, UnknownOutcome
+from ariacluster.domain.member import Member
+from ariacluster.protocol.access import (
+    MAX_TOKEN_NAME_CHARS,
+    AccessChangeResource,
+    LockMember,
+    LockPlanResource,
+    NewTokenResource,
+    Scope,
+    SessionResource,
+    TokenResource,
+    check_new_password,
+)
+from ariacluster.time_zones import to_datetime
+from ariacluster_node.cluster.membership import LocalNode
+from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.cluster.peer_client import PeerClient
+from ariacluster_node.events.notifications import redact_target
+from ariacluster_node.lock.authentication import Authenticator, digest_of
+from ariacluster_node.lock.password_guesses import PasswordGuesses
+from ariacluster_node.state.commands import SetLock
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.access import Lock, Token
+from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.passwords import create_lock, hash_password
+
+log = structlog.get_logger()
+
+MAX_TOKENS = 100
+"""The lock must fit into one log entry."""
+
+CONFIRM_TIMEOUT_S = 6.0
+"""Time for which an online member is asked to confirm a change. One that has just gone away is offline by then."""
+
+RETRY_DELAY_S = 0.2
+
+_TOKEN_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{MAX_TOKEN_NAME_CHARS - 1}}}")
+
+
+class LockService:
+    """Changes need an up-to-date state, and return once every online member enforces them. They raise `UnknownOutcome` if
+    one doesn't confirm that, and `Conflict` if they need a lock and the cluster is open."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        local_node: LocalNode,
+        node_status: NodeStatuses,
+        authenticator: Authenticator,
+        credentials: CredentialStore,
+        peer_client: PeerClient,
+        clock: Clock,
+    ) -> None:
+        self._replica = replica
+        self._local_node = local_node
+        self._node_status = node_status
+        self._authenticator = authenticator
+        self._credentials = credentials
+        self._peer_client = peer_client
+        self._clock = clock
+        self._guesses = PasswordGuesses(clock)
+        self._changing = asyncio.Lock()
+        """Of concurrent changes only one succeeds per attempt, so they take turns."""
+
+    def plan(self) -> LockPlanResource:
+        """Return the things that the owner has to check before `lock`."""
+        state = self._replica.committed
+        shown = (state.access_version, sorted(state.members), state.settings.notify)
+        return LockPlanResource(
+            locked=state.lock is not None,
+            members=[
+                LockMember(id=member.id, name=member.name, address=member.api_address, online=self._is_online(member))
+                for member in sorted(state.members.values(), key=lambda member: member.name)
+            ],
+            notify=[self._describe_target(target) for target in state.settings.notify_targets],
+            tokens=[token.name for token in self.tokens()],
+            confirm=hashlib.sha256(msgspec.json.encode(shown)).hexdigest(),
+        )
+
+    async def lock(self, password: str, confirm: str) -> AccessChangeResource:
+        """Set a new lock, which ends all logins, tokens and share links. Raises `Conflict` if the plan has changed."""
+        check_new_password(password)
+        lock = await finish_in_thread(create_lock, password)
+        if confirm != self.plan().confirm:
+            raise Conflict("auth.plan_changed")
+        state = self._replica.committed
+        await self._replica.change(SetLock(lock, state.access_version, expected_notify=state.settings.notify))
+        return await self._wait_for_members()
+
+    async def unlock(self) -> AccessChangeResource:
+        await self._change(lambda _: None)
+        return await self._wait_for_members()
+
+    async def login(self, password: str, address: str) -> SessionResource:
+        """Raises `Unauthorized` or `TooManyGuesses`. It needs no leader."""
+        return self._authenticator.create_session(await self._verify(password, address, field="password"))
+
+    async def change_password(self, password: str, old_password: str | None, address: str) -> AccessChangeResource:
+        """End all logins, but keep tokens and share links. `old_password` is checked like a login, unless it is None."""
+        check_new_password(password)
+        verified = None if old_password is None else await self._verify(old_password, address, field="old_password")
+        password_hash = await finish_in_thread(hash_password, password)
+
+        def change(lock: Lock) -> Lock:
+            if verified and verified.password_hash != lock.password_hash:
+                raise Unauthorized("auth.wrong_password", field="old_password")
+            return replace(lock, password_hash=password_hash)
+
+        await self._change(change)
+        return await self._wait_for_members()
+
+    def tokens(self) -> list[TokenResource]:
+        """Return the tokens, the oldest first."""
+        lock = self._authenticator.lock
+        return [
+            TokenResource(name=token.name, scope=token.scope, created_at=to_datetime(token.created_at))
+            for token in (lock.tokens if lock else ())
+        ]
+
+    async def create_token(self, name: str, scope: Scope) -> NewTokenResource:
+        """Raises `InvalidInput`, or `Conflict` if the name is taken or there are too many tokens."""
+        if not _TOKEN_NAME.fullmatch(name):
+            raise InvalidInput("auth.invalid_name", most=MAX_TOKEN_NAME_CHARS, field="name")
+        secret, now = secrets.token_hex(32), self._clock.now()
+
+        def add(lock: Lock) -> Lock:
+            if any(token.name == name for token in lock.tokens):
+                raise Conflict("auth.name_taken", name=name, field="name")
+            if len(lock.tokens) >= MAX_TOKENS:
+                raise Conflict("auth.many_tokens", most=MAX_TOKENS)
+            return replace(lock, tokens=(*lock.tokens, Token(name, digest_of(secret), scope, now)))
+
+        await self._change(add)
+        with suppress(UnknownOutcome):  # the token exists, and this is the only chance to show it
+            await self._wait_for_members()
+        return NewTokenResource(name=name, scope=scope, created_at=to_datetime(now), token=secret)
+
+    async def revoke_token(self, name: str) -> AccessChangeResource:
+        """Raises `NotFound`."""
+
+        def remove(lock: Lock) -> Lock:
+            kept = tuple(token for token in lock.tokens if token.name != name)
+            if kept == lock.tokens:
+                raise NotFound("auth.unknown_token", name=repr(name))
+            return replace(lock, tokens=kept)
+
+        await self._change(remove)
+        return await self._wait_for_members()
+
+    async def confirm(self) -> None:
+        """Return once this node enforces all committed changes, and would do so after a restart."""
+        await self._replica.catch_up()
+        await self._save()
+
+    async def _save(self) -> None:
+        # The thread of a cancelled call would go on writing, together with that of the next one.
+        await asyncio.shield(self._local_node.save_access())
+
+    async def _verify(self, password: str, address: str, *, field: str) -> Lock:
+        """Return the lock that the password opens. It may have been replaced meanwhile."""
+        lock = _require_lock(self._authenticator.lock)
+        if not await self._guesses.verify(password, lock.password_hash, address):
+            log.warning("wrong password", address=address)
+            raise Unauthorized("auth.wrong_password", field=field)
+        return lock
+
+    async def _change(self, change: Callable[[Lock], Lock | None]) -> None:
+        def command() -> SetLock:
+            state = self._replica.committed
+            return SetLock(change(_require_lock(state.lock)), state.access_version)
+
+        async with self._changing:
+            await self._replica.change_current(command)
+
+    async def _wait_for_members(self) -> AccessChangeResource:
+        members = sorted(self._replica.committed.members.values(), key=lambda member: member.name)
+        confirmed = await asyncio.gather(*map(self._ask_to_confirm, members))
+        missing = [member for member, is_done in zip(members, confirmed, strict=True) if not is_done]
+        if online := [member.name for member in missing if self._is_online(member)]:
+            raise UnknownOutcome("auth.unconfirmed", nodes=online)
+        return AccessChangeResource(
+            locked=self._authenticator.lock is not None, offline=[member.name for member in missing]
+        )
+
+    async def _ask_to_confirm(self, member: Member) -> bool:
+        """Return whether the member has confirmed. An offline one is asked once, because it may have just come back."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONFIRM_TIMEOUT_S):
+                while True:
+                    self._node_status.keep_watching()
+                    with suppress(AriaClusterError):
+                        if member.id == self._replica.node_id:
+                            await self._save()
+                        else:
+                            await self._peer_client.confirm_access(member.api_address)
+                        return True
+                    if not self._is_online(member):
+                        break
+                    await asyncio.sleep(RETRY_DELAY_S)
+        return False
+
+    def _is_online(self, member: Member) -> bool:
+        if member.id == self._replica.node_id:
+            return True
+        return member.id in self._replica.state.members and self._node_status.view(member.id).online
+
+    def _describe_target(self, target: str) -> str:
+        """Return the server of a webhook. Other URLs may have a secret in its place, so they look as in the settings."""
+        with suppress(AriaClusterError, ValueError):
+            url = urlsplit(self._credentials.decrypt_url(target))
+            if url.scheme in ("http", "https"):
+                return f"{url.scheme}://{url.hostname}/***"
+        return redact_target(target)
+
+
+def _require_lock(lock: Lock | None) -> Lock:
+    if lock is None:
+        raise Conflict("auth.open")
+    return lock
