@@ -216,12 +216,22 @@ class Host:
             async with aiohttp.ClientSession(
                 f"http://{_bracketed(where)}:{DEFAULT_PORT}",
                 connector=connector,
+                headers=None if of else await self._as_owner(),
                 timeout=aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S),
             ) as session:
                 yield session
         finally:
             for left in ready:
                 left.close()
+
+    async def _as_owner(self) -> dict[str, str]:
+        """Return the headers with which this host uses its own node, even if that is locked."""
+        try:
+            return {
+                "Authorization": f"Bearer {(await asyncio.to_thread((self.data / 'owner-token').read_text)).strip()}"
+            }
+        except FileNotFoundError:
+            return {}
 
     async def alive(self) -> bool:
         """Return whether the node's API responds."""

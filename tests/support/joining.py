@@ -2,8 +2,11 @@
 
 from typing import Any
 
+import pytest
+
 from ariacluster.domain.member import Member
 from ariacluster_node.cluster.join_proofs import Channel, join_key
+from ariacluster_node.cluster.join_requests import JoinRequests
 from ariacluster_node.system.node_info import JoinRequest, Membership
 from tests.support.fakes.site import SiteNode, identity_of
 
@@ -29,3 +32,16 @@ def join_request(member: Member, server_certificate: bytes, *, secret: str = "",
 async def admit(node: SiteNode, name: str, **fields: Any) -> Membership:
     """Ask `node` to admit the node with this name."""
     return (await node.join_requests.answer(join_request(member_named(name), node.me.certificate, **fields))).membership
+
+
+def admit_without_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let members whose consensus doesn't run admit everybody, for tests of how a node chooses its cluster."""
+    for name in ("_confirm_majority", "_admit"):
+
+        async def with_log(self: JoinRequests, *args: Any, step: Any = getattr(JoinRequests, name)) -> None:  # noqa: B008
+            if self._replica.status is not None:
+                await step(self, *args)
+            else:
+                await self._local_node.update_membership(single_node=False)
+
+        monkeypatch.setattr(JoinRequests, name, with_log)

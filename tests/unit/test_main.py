@@ -82,12 +82,30 @@ def parameters() -> dict[str, Any]:
 
 
 def test_flags_match_the_settings_and_their_descriptions() -> None:
-    assert [name for name in parameters() if name != "config_file"] == list(config.FIELDS)
-    for name in config.FIELDS:
+    flags = [name for name in config.FIELDS if name not in config.SECRET_CHARS]
+    assert [name for name in parameters() if name != "config_file"] == flags
+    for name in flags:
         assert getattr(parameters()[name], "help", None) == config.help_text(name)
 
 
-@pytest.mark.parametrize("name", config.FIELDS)
+@pytest.mark.parametrize("name", config.SECRET_CHARS)
+def test_secret_is_read_from_its_file(
+    name: str, started: list[Settings], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    file = tmp_path / "secret"
+    arguments = [f"--{name.replace('_', '-')}-file", str(file), "--join", f"nas/{'c' * 24}"]
+    assert start(monkeypatch, arguments) == 2
+    for content, code in (("", 2), ("short", 2), ("s" * 32 + "\n", 0)):
+        file.write_text(content)
+        assert start(monkeypatch, arguments) == code
+    [settings] = started
+    assert (getattr(settings, name), settings.join_codes) == ("s" * 32, {"nas:8000": "c" * 24})
+    assert not any(secret in repr(settings.for_other_programs()) for secret in ("s" * 32, "c" * 24))
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in config.FIELDS if name.removesuffix("_file") not in config.SECRET_CHARS]
+)
 def test_flag_changes_only_its_setting(name: str, started: list[Settings], monkeypatch: pytest.MonkeyPatch) -> None:
     arguments, value = EXAMPLES[name]
     assert start(monkeypatch, arguments) == 0

@@ -125,7 +125,7 @@ class Bootstrap:
             raise Forbidden("join.unproven", address=api_address)
         return response
 
-    def create_membership(self, lock: Lock | None, *, recovered_from: str = "") -> Membership:
+    def create_membership(self, lock: Lock | None = None, *, recovered_from: str = "") -> Membership:
         """Create a cluster with this node only. `recovered_from`: id of the cluster that it replaces."""
         me = self._local_node.member
         return Membership(

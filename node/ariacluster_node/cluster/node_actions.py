@@ -87,9 +87,9 @@ class NodeActions:
     def _is_needed(self, node: str) -> bool:
         """Return whether the other voters may lack a majority without this node."""
         status = self._replica.consensus.status()
-        others = [one for one in status.voters if one != node and one not in status.missing]
-        online = sum(one in self._replica.state.members and self._node_status.view(one).online for one in others)
-        return node in status.voters and (node == status.leader or 2 * online <= len(status.voters))
+        online = {view.member.id for view in self._node_status.views() if view.online} | {status.me}
+        others = online.intersection(status.voters) - {node}
+        return node in status.voters and (node == status.leader or 2 * len(others) <= len(status.voters))
 
     async def _take_vote(self, member: Member) -> None:
         """Have the member hand over the lead and its vote. After its removal it couldn't, because nobody talks to it."""

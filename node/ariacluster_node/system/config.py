@@ -325,7 +325,7 @@ def _unsafe_download_folder(settings: Settings) -> str:
 def join_address(text: str) -> str:
     """Return `HOST` or `HOST:PORT` as `HOST:PORT`, with the default port if there is none. IPv6 needs brackets.
     An invitation's `/CODE` stays at the end."""
-    text, code = re.split(r"(?=/\w+\Z)|\Z", text, maxsplit=1)
+    text, code = re.split(r"(?<!/)(?=/\w{4,}\Z)|\Z", text, maxsplit=1)
     host, separator, port = text.rpartition(":")
     if not separator or text.endswith("]"):
         host, port = text, str(DEFAULT_PORT)

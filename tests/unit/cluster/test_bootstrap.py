@@ -1,22 +1,20 @@
 """Bootstrap with partial multicast and with cloned nodes. The normal cases are in `test_membership.py`."""
 
 import asyncio
-from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.cluster import bootstrap as bootstrap_module
-from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
+from tests.support.joining import admit_without_log
 
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Most members here have no log. `test_merge_and_recovery.py` tests admission with and without a majority.
-    monkeypatch.setattr(LocalNode, "_confirm_majority", AsyncMock())
+    admit_without_log(monkeypatch)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(bootstrap_module, "POLL_INTERVAL_S", 0.002)
     monkeypatch.setattr(bootstrap_module, "RETRY_DELAY_S", 0.002)

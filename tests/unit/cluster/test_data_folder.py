@@ -130,7 +130,7 @@ async def test_damaged_membership_stops_the_start(folder: DataFolder, change: di
 
 async def test_newer_format_is_named(folder: DataFolder) -> None:
     await folder.lock()
-    (folder.path / "membership.json").write_text('{"v": 4, "what": "ever"}')
+    (folder.path / "membership.json").write_text('{"v": 5, "what": "ever"}')
     with pytest.raises(StartFailed, match=r"membership\.json was written by a newer Aria Cluster"):
         await folder.membership()
     await folder.unlock()

@@ -1,6 +1,6 @@
 import asyncio
 from collections.abc import Callable
-from unittest.mock import AsyncMock, call, patch
+from unittest.mock import call, patch
 
 import msgspec
 import pytest
@@ -9,18 +9,16 @@ from ariacluster.domain.errors import Conflict, NoLeader, NotReady, StartFailed
 from ariacluster.domain.member import NodeLimits
 from ariacluster_node.cluster import bootstrap as bootstrap_module
 from ariacluster_node.cluster import membership as membership_module
-from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.commands import Drain, Register, SetNodeLimits, Unregister
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import Membership
 from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
-from tests.support.joining import admit
+from tests.support.joining import admit, admit_without_log
 
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Most members here have no log. `test_merge_and_recovery.py` tests admission with and without a majority.
-    monkeypatch.setattr(LocalNode, "_confirm_majority", AsyncMock())
+    admit_without_log(monkeypatch)
     monkeypatch.setattr(bootstrap_module, "LISTEN_S", 0.0)
     monkeypatch.setattr(membership_module, "POLL_INTERVAL_S", 0.005)
     real = asyncio.sleep
@@ -195,7 +193,7 @@ async def test_log_is_recorded_before_registration(site: FakeSite) -> None:
     with patch.object(node.data_folder, "record_log", wraps=node.data_folder.record_log) as record_log:
         registering = asyncio.create_task(node.local_node.register())
         await until(lambda: record_log.await_args_list == [call(WELCOME.cluster_id)])
-    assert node.me.id not in leader.replica.state.members
+    assert leader.replica.state.members[node.me.id].vote_released, "it can't become a voter yet"
     site.consensus.full = False
     await asyncio.wait_for(registering, 5)
 
@@ -210,7 +208,7 @@ async def test_nothing_is_recorded_before_node_has_caught_up(site: FakeSite) -> 
         registering = asyncio.create_task(node.local_node.register())
         await turns()
     record_log.assert_not_called()
-    assert node.me.id not in leader.replica.state.members
+    assert leader.replica.state.members[node.me.id].vote_released, "it can't become a voter yet"
     site.consensus.stuck.clear()
     site.consensus._settle()
     await asyncio.wait_for(registering, 5)
@@ -322,7 +320,7 @@ async def test_changed_peers_are_saved(site: FakeSite) -> None:
     both = {node.me.id: "a:8001", leader.me.id: "m:8001"}
     api_addresses = {node.me.id: "a:8000", leader.me.id: "m:8000"}
     assert leader.data_folder.memberships[-1] == msgspec.structs.replace(
-        WELCOME, peers=both, api_addresses=api_addresses
+        WELCOME, access=leader.local_node.access, peers=both, api_addresses=api_addresses
     )
     assert leader.local_node.membership == leader.data_folder.memberships[-1], (
         "the next node to join learns of all peers"
@@ -362,12 +360,12 @@ async def test_failing_disk_does_not_stop_node(site: FakeSite, monkeypatch: pyte
         await until(lambda: failed_attempts >= 2)
 
 
-async def test_nothing_is_saved_from_outdated_log(site: FakeSite) -> None:
+async def test_no_address_is_saved_from_outdated_log(site: FakeSite) -> None:
     [node] = await site.up("m")
     node.consensus._ready = False
     async with background_tasks(node.local_node.run()):
         await asyncio.sleep(0.01)
-    assert node.data_folder.memberships == []
+    assert not any(saved.peers or saved.api_addresses for saved in node.data_folder.memberships)
 
 
 async def test_consensus_gets_peer_addresses(lan: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -622,7 +622,7 @@ async def test_state_is_saved_before_membership(world: World, monkeypatch: pytes
     await world.stop(own)
     await own.cluster_merge.switch_to(INTO)
     assert [name for name, _, _ in spy.mock_calls] == writes
-    assert own.local_node.membership == msgspec.structs.replace(INTO, former={ALONE: ALONE})
+    assert own.local_node.membership == msgspec.structs.replace(INTO, predecessors={ALONE: 1})
     assert (own.replica.state.tasks, own.replica.state.members, own.replica.import_done) == ({}, {}, False)
     pending_import = await own.data_folder.pending_import(GROWN)
     assert pending_import

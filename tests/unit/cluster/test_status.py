@@ -1,4 +1,5 @@
 import asyncio
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -7,6 +8,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import TaskState
 from ariacluster.protocol.requests import NodePatch
+from ariacluster_node.cluster import node_actions
 from ariacluster_node.state.commands import Assign, Register, SetNodeLimits, Submit
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
@@ -27,6 +29,14 @@ def node(site: FakeSite) -> SiteNode:
     return site.nodes["m"]
 
 
+@pytest.fixture
+async def voter_changes(site: FakeSite) -> AsyncIterator[None]:
+    running = asyncio.gather(*(node.voter_changes.run() for node in site.nodes.values()))
+    yield
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+
+
 async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     assert node.node_actions.find(other.me.id).name == node.node_actions.find("n").name == "n"
@@ -38,6 +48,7 @@ async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> 
     assert node.node_actions.find(other.me.id).id == other.me.id
 
 
+@pytest.mark.usefixtures("voter_changes")
 async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode) -> None:
     gone = site.nodes["n"]
     await site.commit(Submit(A, SPEC), Assign(A, 1, gone.me.id, ""))
@@ -54,6 +65,7 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
         await node.node_actions.remove("n", force=False)
 
 
+@pytest.mark.usefixtures("voter_changes")
 async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     node.node_status.update(StatusReport(node=other.me.id))
@@ -64,16 +76,26 @@ async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNo
     assert other.me.id not in node.replica.state.members
 
 
+@pytest.mark.usefixtures("voter_changes")
 async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> None:
     await node.node_actions.remove("n", force=True)
     with pytest.raises(Conflict, match="only node"):
         await node.node_actions.remove("m", force=True)
 
 
+@pytest.mark.usefixtures("voter_changes")
 async def test_follower_can_remove_node(site: FakeSite) -> None:
     follower = site.nodes["n"]
     await follower.node_actions.remove("m", force=True)
     assert list(follower.replica.state.members) == [follower.me.id]
+
+
+async def test_voter_stays_if_nobody_takes_its_vote(node: SiteNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_actions, "RELEASE_TIMEOUT_S", 0.01)
+    before = node.replica.state.members
+    with pytest.raises(Conflict, match="was not removed"):
+        await node.node_actions.remove("n", force=True)
+    assert node.replica.state.members == before
 
 
 async def test_node_is_drained_and_undrained(site: FakeSite, node: SiteNode) -> None:

@@ -23,6 +23,7 @@ from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
+    Admit,
     Assign,
     Cancel,
     CancelCopy,
@@ -41,6 +42,7 @@ from ariacluster_node.state.commands import (
     ImportRemovals,
     ImportTask,
     ImportUsage,
+    Invite,
     LoseFiles,
     MarkLost,
     MarkNotified,
@@ -65,8 +67,10 @@ from ariacluster_node.state.commands import (
     RewindDeadlines,
     SetFileInfo,
     SetFolder,
+    SetLock,
     SetNodeLimits,
     SetQueuePosition,
+    SetRemoving,
     Start,
     Submit,
     Undrain,
@@ -384,7 +388,7 @@ EVERY = [
     ImportCluster("c", ClusterSettings()), ImportHistory(()), ImportUsage(DayUsage(day="2026-01-01")),
     RecordIncident(Kind.NODE_HEALTHY, "a"), UseSpare("t", 1, "a"),
     RecordMerge("c"), MergeInto(INTO), RecordUsage(DayUsage(day="2026-01-01")), MarkNotified("a", 1, 2),
-    RewindDeadlines(0),
+    RewindDeadlines(0), SetLock(None, 0), Invite(b"k", 5), Admit(BOB), SetRemoving("a", True),
 ]  # fmt: skip
 
 
