@@ -197,7 +197,11 @@ def _absences(nodes: Sequence[NodeResource]) -> list[str]:
 def mode_lines(status: StatusResource, width: int) -> list[Text]:
     """Return who can use the cluster."""
     is_open = status.cluster.mode == "open"
-    text = "open: anyone on this network can use and join this cluster" if is_open else plain(status.cluster.mode)
+    text = (
+        "open: anyone on this network can use and join this cluster"
+        if is_open
+        else "locked: it needs a password, a token or an invitation"
+    )
     if status.cluster.private:
         text = "private: only this machine and the members can use this node"
     return flow([Text(text, style="dim")], width, indent=2)

@@ -68,11 +68,11 @@ class Invocation:
 
         return Output(self.format or "table")
 
-    def client(self) -> "AbstractAsyncContextManager[NodeClient]":
-        """Connect to the node given by `--url`, the environment or discovery."""
+    def client(self, *, sends_password: bool = False) -> "AbstractAsyncContextManager[NodeClient]":
+        """Connect to the node given by `--url`, the environment or discovery; see `run.connect`."""
         from ariacluster.cli.run import connect
 
-        return connect(self.url_option, self.output)
+        return connect(self.url_option, self.output, sends_password=sends_password)
 
 
 class CommandWithSections(TyperCommand):

@@ -22,6 +22,11 @@ if TYPE_CHECKING:
 PIPE_WIDTH = 10_000
 """Cells per line when printing to a pipe or file, so that nothing is cut."""
 
+TOKEN_ADVICE = (
+    "Put it in ARIACLUSTER_TOKEN, and the node's address in ARIACLUSTER_URL. On a node's machine you need neither: run "
+    "the command as the user who runs the node, or with sudo for the system service."
+)
+
 
 def exit_code(error: AriaClusterError) -> int:
     """Return the exit code for an error."""
@@ -113,6 +118,8 @@ class Output:
             line.append(f"{plain(name)}: ", style="default")
         line.append(plain(error.detail), style="red")
         self.err_console.print(line, soft_wrap=True)
+        if error.message == "auth.token_needed":
+            self.say(TOKEN_ADVICE)
         if error.field and not (about and error.field.startswith("url")):  # otherwise the line already names the URL
             field, rest = re.fullmatch(r"([^.\[]*)[.\[]?(.*?)\]?", error.field, re.DOTALL).groups()  # type: ignore[union-attr]
             text = (arguments or {}).get(field)

@@ -49,10 +49,10 @@ def confirm(question: str) -> bool:
                 return answer.startswith("y")
 
 
-def ask_password(user: str) -> str:
+def ask_secret(prompt: str) -> str:
     """Ask without showing the input. Without a terminal, read a line from stdin."""
     with _interruptible(), suppress(EOFError):
-        return getpass.getpass(f"Password of {user}: ") if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
+        return getpass.getpass(prompt) if sys.stdin.isatty() else sys.stdin.readline().rstrip("\r\n")
     raise typer.Exit(ExitCode.FAILED)
 
 

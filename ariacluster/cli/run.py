@@ -13,7 +13,7 @@ import typer
 
 from ariacluster.cli.exit_codes import ExitCode, exit_now
 from ariacluster.cli.output import Output, exit_code
-from ariacluster.client.address import configured_url, is_node, local_url
+from ariacluster.client.address import URL_VARIABLE, configured_token, configured_url, is_node, local_url
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
 
@@ -98,14 +98,18 @@ def _report_to() -> str:
 
 
 @asynccontextmanager
-async def connect(url_option: str | None, output: Output) -> AsyncIterator[NodeClient]:
-    """Connect to the node given by `--url`, the environment or discovery."""
-    url = await _find_url(url_option, output)
-    async with NodeClient(url, client=f"cli@{socket.gethostname()}", as_owner=True) as client:
+async def connect(url_option: str | None, output: Output, *, sends_password: bool = False) -> AsyncIterator[NodeClient]:
+    """Connect to the node given by `--url`, the environment or discovery.
+
+    Anybody can answer mDNS, so a node that is found that way gets neither a token nor a password.
+    """
+    token = configured_token(os.environ)
+    url = await _find_url(url_option, output, sends_secret=sends_password or bool(token))
+    async with NodeClient(url, client=f"cli@{socket.gethostname()}", token=token, as_owner=True) as client:
         yield client
 
 
-async def _find_url(url_option: str | None, output: Output) -> str:
+async def _find_url(url_option: str | None, output: Output, *, sends_secret: bool) -> str:
     try:
         if url := configured_url(url_option, os.environ):
             return url
@@ -119,6 +123,11 @@ async def _find_url(url_option: str | None, output: Output) -> str:
         raise typer.BadParameter(error.detail, param_hint=error.field) from None
     for node in nodes:
         if await is_node(node.url):
+            if sends_secret:
+                raise InvalidInput(
+                    f"No node runs on this machine. Anybody could pose as {node.name}, so it gets no token or password "
+                    f"unless you name it. If this is your node's address, set {URL_VARIABLE}={node.url}"
+                )
             output.note(f"No node on this machine. Using {node.name} at {node.url}.", style="dim")
             return node.url
     return local  # the client's error message says what to do

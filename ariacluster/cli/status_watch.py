@@ -25,7 +25,7 @@ from ariacluster.cli.progress_view import progress_rows
 from ariacluster.cli.safe_text import elide, plain
 from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.client.events import Disconnected, EventStream
+from ariacluster.client.events import Disconnected, EventStream, raise_if_locked_out
 from ariacluster.messages import to_text
 from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
@@ -100,12 +100,17 @@ async def load_dashboard(client: NodeClient) -> DashboardState:
     return DashboardState(status, nodes, await client.history(limit=MAX_EVENTS))
 
 
-async def keep_updated(state: DashboardState, url: str, changed: asyncio.Event) -> None:
-    """Apply events to the state, forever."""
+async def keep_updated(state: DashboardState, client: NodeClient, changed: asyncio.Event) -> None:
+    """Apply events to the state, forever. Raises `Unauthorized`."""
     async with EventStream(
-        node_urls(url, list(state.nodes.values())), topics=("summary", "nodes", "history"), top=MAX_DOWNLOADS
+        node_urls(client.url, list(state.nodes.values())),
+        topics=("summary", "nodes", "history"),
+        top=MAX_DOWNLOADS,
+        token=client.token,
+        as_owner=True,
     ) as stream:
         async for frame in stream:
+            await raise_if_locked_out(client, frame)
             state.apply(frame)
             changed.set()
 
@@ -239,9 +244,7 @@ async def watch_cluster(output: Output, client: NodeClient) -> None:
     if output.live:
 
         async def feed(changed: asyncio.Event) -> None:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(keep_updated(state, client.url, changed))
-                group.create_task(_tick(state, changed))
+            await asyncio.gather(keep_updated(state, client, changed), _tick(state, changed))
 
         def redraw(width: int, height: int) -> list[Text]:
             state.redraws += 1
@@ -249,11 +252,7 @@ async def watch_cluster(output: Output, client: NodeClient) -> None:
 
         await show(output, redraw, feed)
         return
-    updates = asyncio.create_task(keep_updated(state, client.url, asyncio.Event()))
-    try:
-        await _print_records(output, state)
-    finally:
-        updates.cancel()
+    await asyncio.gather(keep_updated(state, client, asyncio.Event()), _print_records(output, state))
 
 
 async def _tick(state: DashboardState, changed: asyncio.Event) -> None:

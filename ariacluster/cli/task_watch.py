@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Protocol
 
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
 from ariacluster.protocol.resources import TaskResource
 
@@ -76,6 +76,7 @@ class Watch:
 
     def __init__(self, client: NodeClient, tasks: Iterable[TaskResource] = (), *, everything: bool = False) -> None:
         self._client = client
+        self._first_url = client.url
         self._everything = everything
         self._reported: dict[str, tuple[object, ...]] = {}
         self._misses: dict[str, int] = {}
@@ -130,6 +131,10 @@ class Watch:
         status = await self._client.status()
         return status.cluster.standalone and any(task.unsynced or task.worker_id == status.node.id for task in tasks)
 
+    def may_pass(self, error: AriaClusterError) -> bool:
+        """Return whether the error may be temporary or due to a fallback node, which doesn't accept the owner token."""
+        return error.status >= 500 or (isinstance(error, Unauthorized) and self._client.url != self._first_url)
+
     def use_next_node(self) -> None:
         if self._urls:
             self._urls.rotate(-1)
@@ -167,8 +172,7 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
                     await asyncio.wait({refresh}, timeout=REDRAW_INTERVAL_S)
                 changed, removed = refresh.result()
             except AriaClusterError as error:
-                # 5xx errors may be temporary.
-                if error.status < 500 or not watch.tasks or time.monotonic() - last_response > MAX_OUTAGE_S:
+                if not watch.may_pass(error) or not watch.tasks or time.monotonic() - last_response > MAX_OUTAGE_S:
                     raise
                 problem = error.detail
                 watch.use_next_node()

@@ -1,9 +1,9 @@
-"""URL of the node to connect to: `--url`, else `$ARIACLUSTER_URL`, else the node on this machine."""
+"""The node to connect to (`--url`, else `$ARIACLUSTER_URL`, else the one on this machine), and the token for it."""
 
 import asyncio
 from collections.abc import Mapping
 from ipaddress import IPv6Address
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from ariacluster.client import local_nodes
 from ariacluster.domain.errors import InvalidInput
@@ -13,6 +13,9 @@ URL_VARIABLE = "ARIACLUSTER_URL"
 TOKEN_VARIABLE = "ARIACLUSTER_TOKEN"
 LOCAL = f"http://127.0.0.1:{routes.DEFAULT_PORT}"
 
+
+MAX_TOKEN_CHARS = 256
+"""Tokens and sessions are far shorter."""
 
 CONNECT_TIMEOUT_S = 1.0
 """Seconds to wait for an answer; on a LAN it takes milliseconds."""
@@ -26,6 +29,12 @@ def locate(url_option: str | None, environ: Mapping[str, str]) -> str:
 def configured_token(environ: Mapping[str, str]) -> str:
     """Return the token given by the environment, or an empty string."""
     return environ.get(TOKEN_VARIABLE, "").strip()
+
+
+def bearer_header(token: str) -> dict[str, str]:
+    """Return the header for a token, or none if that is empty. Quoting changes no valid token, and keeps any other text
+    from breaking the request."""
+    return {"Authorization": f"Bearer {quote(token[:MAX_TOKEN_CHARS], errors='replace')}"} if token else {}
 
 
 def local_url() -> str:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import NamedTuple, Self
 from urllib.parse import urlencode
@@ -13,7 +14,9 @@ from yarl import URL
 
 from ariacluster import __version__
 from ariacluster.client import local_nodes
-from ariacluster.client.transport import bearer_header
+from ariacluster.client.address import bearer_header
+from ariacluster.client.client import NodeClient
+from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Unauthorized
 from ariacluster.messages import message
 from ariacluster.protocol import routes
@@ -184,6 +187,15 @@ class EventStream:
         socket, self._socket = self._socket, None
         if socket is not None:
             await socket.close()
+
+
+async def raise_if_locked_out(client: NodeClient, frame: Frame | Disconnected) -> None:
+    """Raise `Unauthorized` if a node has refused the stream, and the client's own node refuses it, too. Another node's
+    refusal proves nothing, because an owner token is valid at one node only."""
+    if frame == Disconnected(TOKEN_NEEDED):
+        with suppress(NotReached):
+            if (await client.access()).scope is None:
+                raise Unauthorized(TOKEN_NEEDED)
 
 
 def _now() -> float:

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
-from urllib.parse import SplitResult, quote, unquote, urlencode, urljoin, urlsplit
+from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
 
 import h11
 import msgspec
@@ -22,6 +22,7 @@ from aiohappyeyeballs import start_connection
 
 from ariacluster import __version__
 from ariacluster.client import local_nodes
+from ariacluster.client.address import bearer_header
 from ariacluster.domain.errors import (
     AriaClusterError,
     InvalidInput,
@@ -86,8 +87,6 @@ ADDRESS_DELAY_S = 0.25
 
 READ_SIZE = 65_536
 
-MAX_TOKEN_CHARS = 256
-"""Tokens and sessions are far shorter."""
 
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """Limit of a response that is not a file. A page of the largest tasks has half of that."""
@@ -349,12 +348,6 @@ class Transport:
 
     def _not_a_node(self) -> NotReached:
         return NotReached("client.not_a_node", url=self.url)
-
-
-def bearer_header(token: str) -> dict[str, str]:
-    """Return the header for a token, or none if that is empty. Quoting changes no valid token, and keeps any other text
-    from breaking the request."""
-    return {"Authorization": f"Bearer {quote(token[:MAX_TOKEN_CHARS], errors='replace')}"} if token else {}
 
 
 async def _owner_header(writer: asyncio.StreamWriter) -> dict[str, str]:

@@ -439,7 +439,11 @@ class Node:
             return
         terminal_messages.write(
             terminal_messages.start_message(
-                me, settings.cluster, leader.name if leader else "", settings.download_folder
+                me,
+                settings.cluster,
+                leader.name if leader else "",
+                settings.download_folder,
+                locked=self._wiring.local_node.access.lock is not None,
             )
         )
         self._prints_events = True

@@ -115,7 +115,7 @@ async def wait_until_ready(node: RunningNode) -> str:
     """Return the id of the node once it takes downloads: it is a member with a leader, or works on its own. Raise `Failed`
     after `READY_TIMEOUT_S`."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url) as client:
+        async with asyncio.timeout(READY_TIMEOUT_S), NodeClient(node.url, as_owner=True) as client:
             while True:
                 with contextlib.suppress(AriaClusterError):
                     status = await client.status()

@@ -26,16 +26,21 @@ def is_used(settings: Settings) -> bool:
     return settings.log_format == "auto" and settings.log_level == "info" and sys.stderr.isatty()
 
 
-def start_message(member: Member, cluster: str, leader: str, downloads: Path) -> str:
+def start_message(member: Member, cluster: str, leader: str, downloads: Path, *, locked: bool) -> str:
     """Return what to open and where the files are."""
     web_app = f"  Web app    {member.ui_url}\n" if member.ui_port else ""
+    access = (
+        "The cluster is locked."
+        if locked
+        else "Anyone on this network can use the cluster, until you run `ariacluster cluster lock`."
+    )
     return (
         f"\n{member.name} is ready.\n\n"
         f"  Cluster    {cluster} (leader: {leader or 'none yet'})\n"
         f"{web_app}"
         f"  API        {member.api_url}\n"
         f"  Downloads  {downloads}\n\n"
-        "Anyone on this network can use the cluster. Press Ctrl-C to stop this node.\n\n"
+        f"{access}\nPress Ctrl-C to stop this node.\n\n"
     )
 
 

@@ -7,6 +7,7 @@ from rich.text import Text
 
 from ariacluster.cli.cluster_view import cluster_details
 from ariacluster.cli.command_groups import Invocation, command, group
+from ariacluster.cli.commands import cluster_lock
 from ariacluster.cli.commands.completion import complete_clusters, complete_nodes
 from ariacluster.cli.prompt import YesOption, confirm_or_exit
 from ariacluster.cli.safe_text import plain
@@ -27,12 +28,14 @@ CodeOption = Annotated[
 def add_to(app: typer.Typer) -> None:
     examples = [
         "ariacluster cluster status             # members, missing nodes, other clusters on this network",
+        "ariacluster cluster lock               # set a password",
         "ariacluster cluster join nas           # merge this cluster into the cluster of nas",
         "ariacluster cluster transfer --to nas  # make nas the leader",
     ]
-    clusters = group("cluster", "Show, merge or recover the cluster, or change its leader.", examples)
+    clusters = group("cluster", "Show, lock, merge or recover the cluster, or change its leader.", examples)
     app.add_typer(clusters)
     command(clusters, "status", examples=["ariacluster cluster status", "ariacluster cluster status -o json"])(status)
+    cluster_lock.add_to(clusters)
     command(clusters, "invite", examples=["ariacluster cluster invite"])(invite)
     merge_examples = ["ariacluster cluster merge", "ariacluster cluster merge 3f5512ba --yes"]
     command(clusters, "merge", examples=merge_examples)(merge)

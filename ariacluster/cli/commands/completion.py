@@ -13,7 +13,8 @@ import typer
 import typer.completion
 
 from ariacluster.cli.command_groups import COMPLETION_VARIABLE, Invocation, command
-from ariacluster.client.address import locate
+from ariacluster.client import local_nodes
+from ariacluster.client.address import bearer_header, configured_token, locate
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import TRANSITIONS, UNFINISHED_STATES, TaskState
 from ariacluster.protocol import routes
@@ -94,6 +95,10 @@ def complete_clusters(ctx: typer.Context) -> Completions:
     return _safe((other["id"], ", ".join(other["nodes"])) for other in CompletionSource(ctx).others())
 
 
+def complete_tokens(ctx: typer.Context) -> Completions:
+    return _safe((token["name"], token["scope"]) for token in CompletionSource(ctx).tokens())
+
+
 def _safe(completions: Iterable[tuple[str, str]]) -> Completions:
     """Return each word once, without anything that a shell would interpret."""
     safe = {word: _UNSAFE_IN_DESCRIPTION.sub("_", text) for word, text in completions if _SAFE_WORD.fullmatch(word)}
@@ -112,6 +117,9 @@ class CompletionSource:
 
     def nodes(self) -> list[dict[str, Any]]:
         return self._list(routes.NODES)
+
+    def tokens(self) -> list[dict[str, Any]]:
+        return self._list(routes.TOKENS)
 
     def tasks(self, states: Sequence[str]) -> list[dict[str, Any]]:
         """Return the latest tasks in one of these states, or in any state if empty."""
@@ -145,12 +153,14 @@ class CompletionSource:
 def _get(url: str, path: str) -> Any:
     import http.client  # it is slow to import, and most commands import this module
 
+    if not (token := configured_token(os.environ)):
+        url, token = local_nodes.owner_access(url)
     parts = urlsplit(url)
     secure = parts.scheme == "https"
     kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
     connection = kind(parts.hostname or "", parts.port, timeout=TIMEOUT_S)
     try:
-        connection.request("GET", parts.path + path, headers={"Accept": "application/json"})
+        connection.request("GET", parts.path + path, headers={"Accept": "application/json", **bearer_header(token)})
         answer = connection.getresponse()
         return json.loads(answer.read(MAX_RESPONSE_BYTES)) if answer.status == 200 else None
     except http.client.HTTPException:

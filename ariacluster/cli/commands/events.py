@@ -135,14 +135,15 @@ async def _newest_number(client: NodeClient, after: int) -> int:
 
 
 async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
-    from ariacluster.client.events import Disconnected, EventStream
+    from ariacluster.client.events import Disconnected, EventStream, raise_if_locked_out
 
     disconnected = False
     urls = node_urls(client.url, await client.nodes())
-    async with EventStream(urls, topics=("history",), since=newest) as stream:
+    async with EventStream(urls, topics=("history",), since=newest, token=client.token, as_owner=True) as stream:
         async for frame in stream:
+            await raise_if_locked_out(client, frame)
             match frame:
-                case Disconnected():
+                case Disconnected() if not disconnected:
                     disconnected = True
                     output.note(f"reconnecting… {to_text(frame.reason)}", style="yellow")
                 case Hello():

@@ -12,7 +12,7 @@ from ariacluster.cli.commands.completion import complete_nodes, complete_tags, c
 from ariacluster.cli.exit_codes import ExitCode
 from ariacluster.cli.output import exit_code
 from ariacluster.cli.progress_view import print_result
-from ariacluster.cli.prompt import YesOption, ask_password, confirm_or_exit
+from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
 from ariacluster.cli.task_options import (
     ARGUMENTS,
     NodeOption,
@@ -367,7 +367,9 @@ async def trust(
 
     Enter the login again: it replaces the stored passwords and secret headers, which may be somebody else's.
     """
-    request = TrustRequest(hosts=hosts, user=user, password=ask_password(user) if user else "", headers=header or [])
+    request = TrustRequest(
+        hosts=hosts, user=user, password=ask_secret(f"Password of {user}: ") if user else "", headers=header or []
+    )
     arguments = ARGUMENTS | {"user": "--user", "options": "HOST"}
     return await _for_each(invocation, [task], lambda client, ref: client.trust(ref, request), arguments)
 

@@ -14,9 +14,12 @@ import aiohttp
 import msgspec
 
 from ariacluster import __version__
-from ariacluster.domain.errors import Unavailable
+from ariacluster.client import local_nodes
+from ariacluster.client.address import bearer_header
+from ariacluster.domain.errors import Unauthorized, Unavailable
 from ariacluster.domain.member import host_port, is_address
 from ariacluster.protocol import routes
+from ariacluster.protocol.access import AccessResource
 from ariacluster.protocol.resources import NamedId
 from ariacluster_node.doctor.finding import Finding, join_names, ok, problem, warning
 from ariacluster_node.system.node_info import Membership, NodeInfo
@@ -48,12 +51,13 @@ class ClusterFields(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StatusFields(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `StatusResource` that are needed here."""
+    """The fields of `StatusResource` that are needed here. `locked_out`: only node, version and cluster id are known."""
 
     node: NamedId
     cluster: ClusterFields
     version: str = ""
     problems: list[str] = []
+    locked_out: bool = False
 
 
 class MemberFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,6 +78,10 @@ class NodeResponse(msgspec.Struct, frozen=True, kw_only=True):
     clock_offset: float | None = None
 
 
+class _LockedOut(Unavailable):
+    """The node needs a token."""
+
+
 class NodeApi:
     """HTTP client for several nodes. Errors are `Unavailable`, with a detail that continues the sentence "NAME …"."""
 
@@ -86,21 +94,33 @@ class NodeApi:
 
     async def status(self, api_address: str) -> NodeResponse:
         before = time.time()
-        body, date = await self._get(api_address, routes.STATUS)
+        try:
+            body, date = await self._get(api_address, routes.STATUS)
+            status = _decode(body, StatusFields)
+        except _LockedOut:
+            body, date = await self._get(api_address, routes.ACCESS)
+            access = _decode(body, AccessResource)
+            cluster = ClusterFields(id=access.cluster_id)
+            status = StatusFields(node=access.node, cluster=cluster, version=access.version, locked_out=True)
         clock_offset = measure_clock_offset(date, before, time.time())
-        return NodeResponse(status=_decode(body, StatusFields), clock_offset=clock_offset)
+        return NodeResponse(status=status, clock_offset=clock_offset)
 
     async def members(self, api_address: str) -> list[MemberFields]:
-        body, _ = await self._get(api_address, routes.NODES)
+        try:
+            body, _ = await self._get(api_address, routes.NODES)
+        except _LockedOut:
+            return []
         return _decode(body, list[MemberFields])
 
     async def _get(self, api_address: str, path: str) -> tuple[bytes, str]:
-        """Return the body and the Date header."""
+        """Return the body and the Date header. Only the user's own nodes get a token: anybody can announce an address."""
+        url, token = await asyncio.to_thread(local_nodes.owner_access, f"http://{api_address}")
         try:
-            async with self._session.get(f"http://{api_address}{path}", allow_redirects=False) as response:
+            async with self._session.get(url + path, headers=bearer_header(token), allow_redirects=False) as response:
                 body = await response.content.read(_MAX_RESPONSE_BYTES)
                 if response.status != 200:
-                    raise Unavailable(f"answers with HTTP status {response.status}")
+                    refusal = _LockedOut if response.status == Unauthorized.status else Unavailable
+                    raise refusal(f"answers with HTTP status {response.status}")
                 return body, response.headers.get("Date", "")
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise Unavailable(describe_error(error)) from None
@@ -351,6 +371,9 @@ def _format_offset(seconds: float) -> str:
 def evaluate_cluster(status: StatusFields) -> list[Finding]:
     """Report the cluster's state and the problems that the node itself reports, the worst first."""
     cluster = status.cluster
+    if status.locked_out:
+        advice = "Run this command on one of its machines, as the user who runs the node, or with sudo for the system service."
+        return [warning(CLUSTER, "The cluster is locked, so its state was not checked.", advice)]
     if not cluster.id:
         return [
             warning(

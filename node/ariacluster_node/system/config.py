@@ -35,7 +35,7 @@ TYPE_NAMES = {
 }
 """Names of msgspec's types in error messages."""
 
-NOT_SETTINGS = frozenset({"URL", "CONFIG", "PROG"})
+NOT_SETTINGS = frozenset({"URL", "TOKEN", "CONFIG", "PROG"})
 """`ARIACLUSTER_*` variables that are read elsewhere."""
 
 SECRET_CHARS = {"password": MIN_PASSWORD_CHARS, "join_secret": 32}

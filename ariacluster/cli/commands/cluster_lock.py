@@ -1,0 +1,123 @@
+"""`cluster lock`, `cluster unlock` and `cluster password`."""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from rich.text import Text
+
+from ariacluster.cli.command_groups import Invocation, command
+from ariacluster.cli.output import Output
+from ariacluster.cli.prompt import YesOption, ask_secret, confirm_or_exit
+from ariacluster.cli.safe_text import plain
+from ariacluster.domain.errors import Conflict, InvalidInput, Unauthorized
+from ariacluster.protocol.access import AccessChangeResource, LockPlanResource, check_new_password
+
+PasswordFileOption = Annotated[
+    Path | None, typer.Option("--password-file", metavar="FILE", help="Read the new password from this file.")
+]
+
+
+def add_to(clusters: typer.Typer) -> None:
+    examples = ["ariacluster cluster lock", "ariacluster cluster lock --yes --password-file password.txt"]
+    command(clusters, "lock", examples=examples)(lock)
+    command(clusters, "unlock", examples=["ariacluster cluster unlock"])(unlock)
+    command(clusters, "password", examples=["ariacluster cluster password"])(password)
+
+
+async def lock(invocation: Invocation, yes: YesOption = False, password_file: PasswordFileOption = None) -> None:
+    """Require a password for the web app, tokens for programs and invitations for machines. Downloads continue.
+
+    Run it on a machine of the cluster, as the user who runs the node, or with sudo for the system service. On a locked
+    cluster it ends all logins, tokens, invitations and share links, for example after you have removed a stolen machine.
+    """
+    output = invocation.output
+    async with invocation.client(sends_password=True) as client:
+        plan = await client.lock_plan()
+        for line in _plan_lines(plan):
+            output.note(line)
+        confirm_or_exit(output, [], "Are all of these yours?", yes)
+        change = await client.lock(_new_password(password_file), plan.confirm)
+    show_change(
+        output,
+        change,
+        "The cluster is locked.",
+        until_then="keeps the old password and tokens" if plan.locked else "stays open",
+    )
+    output.note("Programs need `ariacluster token create NAME`, and new machines `ariacluster cluster invite`.")
+    output.note("Without HTTPS (`ariacluster up --tls-cert`), others on the network can read passwords and tokens.")
+
+
+async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
+    """Let everybody on the network use and join the cluster again."""
+    sentences = [
+        "Everybody on the network will be able to read all files, join, and get the stored cookies and passwords.",
+        "The password, the tokens and the share links end.",
+    ]
+    async with invocation.client() as client:
+        confirm_or_exit(invocation.output, sentences, "Unlock the cluster?", yes)
+        show_change(invocation.output, await client.unlock(), "The cluster is open.", until_then="stays locked")
+
+
+async def password(invocation: Invocation, password_file: PasswordFileOption = None) -> None:
+    """Set a new password, also if you have forgotten the old one. All logins end; tokens and share links stay.
+
+    Run it on a machine of the cluster, as the user who runs the node, or with sudo for the system service. Elsewhere it
+    needs an admin token and asks for the old password.
+    """
+    async with invocation.client(sends_password=True) as client:
+        access = await client.access()
+        if not access.locked:
+            raise Conflict("auth.open")
+        if access.scope != "admin":
+            raise Unauthorized("auth.owner_needed")
+        old_password = None if access.owner else ask_secret("Old password: ")
+        change = await client.change_password(_new_password(password_file), old_password=old_password)
+    show_change(invocation.output, change, "The password is changed.", until_then="accepts the old password")
+
+
+def show_change(output: Output, change: AccessChangeResource, sentence: str, *, until_then: str) -> None:
+    """Print the result. `until_then`: what an offline member does until it learns of the change."""
+    if not output.for_people:
+        output.document(change)
+        return
+    output.sentence(Text(plain(sentence)))
+    for name in change.offline:
+        output.say(f"{name} is offline. It {until_then} until it meets another member.", style="yellow")
+
+
+def _plan_lines(plan: LockPlanResource) -> list[str]:
+    lines = [
+        "The lock is renewed: all logins, invitations and share links end."
+        if plan.locked
+        else "Existing share links end."
+    ]
+    if plan.tokens:
+        lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
+    lines.append("These machines keep full access. Remove any other with `ariacluster node rm --force ID`:")
+    lines += [
+        f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
+        for member in plan.members
+    ]
+    if plan.notify:
+        lines.append(
+            "These targets keep getting notifications. Change them with `ariacluster settings set notify=URL`:"
+        )
+        lines += [f"  {target}" for target in plan.notify]
+    return lines
+
+
+def _new_password(file: Path | None) -> str:
+    """Read the password from the file, or ask twice. Raises `InvalidInput`."""
+    if file is None and not sys.stdin.isatty():
+        raise InvalidInput("There is no terminal to ask for the password. Use `--password-file FILE`.")
+    try:
+        text = file.read_text("utf-8").rstrip("\r\n") if file else ask_secret("New password: ")
+    except (OSError, UnicodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "It is not UTF-8"
+        raise InvalidInput(f"Can't read {file or 'the password'}: {reason}.") from None
+    check_new_password(text)
+    if file is None and ask_secret("Repeat it: ") != text:
+        raise InvalidInput("The passwords differ. Nothing was changed.")
+    return text
