@@ -398,7 +398,7 @@ class Node:
             me=self._node_id,
             listen=self._consensus_socket,
             cluster_id=membership.cluster_id,
-            key=self._peer_client.key,
+            tls=self._peer_tls,
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
             bootstrap=self._wiring.local_node.creates_log,
             folder=self._data_folder.log_folder(membership.cluster_id),

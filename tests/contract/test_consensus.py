@@ -25,9 +25,9 @@ from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES, Consensus
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.ports import free_port
+from tests.support.raft.certificates import tls_of
 from tests.support.raft.ledger import BOOM, FOREIGN, Ledger
 
-KEY = b"k" * 32
 WITHIN_S = 15.0
 """Generous, because the machine may be busy."""
 
@@ -80,7 +80,7 @@ class Site:
                 me=name,
                 listen=socket.create_server(("127.0.0.1", self._ports[name])),
                 cluster_id="c" * 16,
-                key=KEY,
+                tls=tls_of(name, "abcde"),
                 addresses=addresses,
                 bootstrap=bootstrap,
                 folder=self._folder / name,

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster_node.raft.transport.connection import StreamHandler
-from ariacluster_node.raft.transport.sockets import DIAL_TIMEOUT_S, Acceptor
+from ariacluster_node.raft.transport.connection_pool import PeerConnections
+from ariacluster_node.raft.transport.sockets import DIAL_TIMEOUT_S
 from tests.support.fakes.peer_client import FakePeerClient
 
 if TYPE_CHECKING:
@@ -24,10 +25,10 @@ class Sockets:
 
     def __init__(self, node: "HomeNode", on_work: Callable[[], None]) -> None:
         self.node, self._on_work = node, on_work
-        self.links: Acceptor
+        self.links: PeerConnections
         self.streams: list[_Stream] = []
 
-    def attach(self, links: Acceptor) -> None:
+    def attach(self, links: PeerConnections) -> None:
         self.links = links
 
     async def start(self, _listening: object) -> None:
@@ -77,6 +78,10 @@ class _Stream:
         self._queue: collections.deque[bytes | None] = collections.deque()
         self._is_closed = False
         sockets.streams.append(self)
+
+    @property
+    def peer(self) -> str:
+        return self.other._sockets.links.me
 
     def write(self, data: bytes | None) -> None:
         if not self._is_closed and self._sockets.node.process.is_alive:

@@ -5,23 +5,17 @@ The tests share a cluster of three voters and a spare host for clones.
 
 import asyncio
 import contextlib
-import os
-import struct
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
 import pytest
 import pytest_asyncio
 
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
-from ariacluster_node.raft.transport.connection import Hello
-from ariacluster_node.raft.transport.noise import Handshake
-from ariacluster_node.system.node_info import Membership
-from tests.integration.security.test_raft_hostile import secret_of
+from tests.integration.security.test_raft_hostile import client_hello
 
 from . import available
 from .host import Host, LanOrigin
@@ -321,11 +315,7 @@ async def test_open_node_answers_only_its_own_network() -> None:
             answer = await text(port, request, public)
             assert b" 403 " in answer[:15], answer
             assert b"--allow-network" in answer
-        let_in = (await text(DEFAULT_PORT, request_join, outsider.address)).partition(b"\r\n\r\n")[2]
-        membership = msgspec.json.decode(let_in, type=Membership)
-        secret = secret_of(membership.cluster_id, bytes.fromhex(membership.key))
-        hello = Handshake(True, secret, entropy=os.urandom).write(msgspec.msgpack.encode(Hello(1, "m", 0)))
-        handshake = struct.pack(">I", len(hello)) + hello
+        handshake = client_hello()
         assert await text(DEFAULT_PORT + 1, handshake, outsider.address)
         assert await text(DEFAULT_PORT + 1, handshake, public) == b""
         assert (await node.log_text()).count('event="request refused"') == 1, "logging is rate-limited"

@@ -53,6 +53,10 @@ class End:
         self.void = False
         """An address has changed, so all data is dropped."""
 
+    @property
+    def peer(self) -> str:
+        return self.other.process.machine.name
+
     def write(self, data: bytes) -> None:
         if not self.closed:
             self.in_flight += len(data)

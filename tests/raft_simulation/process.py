@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from .machine import Machine
     from .tokens import Token
 
-SECRET = bytes(range(32))
 LINKS_TICK_S = 0.1
 BUSY_S = 0.1
 """A process that waits longer for its disk counts as busy."""
@@ -197,7 +196,7 @@ class Process:
         self.wal = Wal(machine.disk, base=(latest.index, latest.term) if latest else None, entropy=world.rng.randbytes)
         self.links = PeerConnections(
             machine.name,
-            secret=SECRET,
+            cluster_id="simulated",
             port=machine.port,
             wire=Wire(world.network, self),
             clock=machine.clock,

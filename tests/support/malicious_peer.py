@@ -1,48 +1,37 @@
 """An attacker that connects to a node and sends invalid data."""
 
 import os
-import random
-import struct
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
 from ariacluster_node.raft.transport.connection import Hello
-from ariacluster_node.raft.transport.noise import Cipher, Handshake
-from tests.support.raft.wire import SECRET, Deaf, Lan, Node, framed
+from tests.support.raft.wire import CLUSTER_ID, Deaf, Lan, Node, framed
 
 
 class Mallory:
-    """Dials `target` by hand, with a key if one is given."""
+    """Dials `target` by hand, as the member `name`."""
 
-    def __init__(self, lan: Lan, target: Node, secret: bytes = SECRET, host: str = "10.0.0.66") -> None:
+    def __init__(self, lan: Lan, target: Node, name: str = "m", host: str = "10.0.0.66") -> None:
         self.lan = lan
         self.captured = Deaf()
+        lan.network.names[host] = name
         end = lan.network.connect(host, target.address, self.captured)
         assert end is not None
         self.end = end
-        self.handshake = Handshake(True, secret, entropy=random.Random(66).randbytes)
-        self.sending: Cipher
 
     def send_raw(self, data: bytes) -> None:
         self.end.write(data)
         self.lan.network.run()
 
-    def hello(self, payload: bytes) -> None:
-        self.send_raw(framed(self.handshake.write(payload)))
-
-    def enter(self, name: str = "m") -> None:
-        """Connect as a member, with the key."""
-        self.hello(msgspec.msgpack.encode(Hello(1, name, 0)))
-        answer = self.captured.captured
-        (size,) = struct.unpack(">I", answer[:4])
-        self.handshake.read(answer[4 : 4 + size])
-        self.sending, _ = self.handshake.split()
+    def enter(self) -> None:
+        """Complete the handshake."""
+        self.frame(msgspec.msgpack.encode(Hello(1, CLUSTER_ID, 0)))
         self.frame(b"")
 
-    def frame(self, plaintext: bytes) -> None:
-        self.send_raw(framed(self.sending.encrypt(plaintext)))
+    def frame(self, content: bytes) -> None:
+        self.send_raw(framed(content))
 
     @property
     def is_out(self) -> bool:

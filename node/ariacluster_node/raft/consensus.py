@@ -10,8 +10,6 @@ from typing import Any
 
 import msgspec
 import structlog
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from ariacluster.domain.errors import (
     AriaClusterError,
@@ -31,6 +29,7 @@ from ariacluster_node.raft.store.snapshots import SnapshotMeta
 from ariacluster_node.raft.thread import LoopBridge, RaftConfig, RaftThread
 from ariacluster_node.raft.timing import Timing
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 
@@ -49,6 +48,7 @@ class PySyncObjConsensus:
     `bootstrap`: create a cluster with this node alone, unless the folder has a log. Otherwise the node is a learner until
     the log makes it a voter. `compact_entries`: entries between snapshots. `on_failure` is called on the loop after a
     fatal error, and should end the process. `admission`: addresses that may connect. `peers`: those that may be dialed.
+    `tls`: this node's certificate and those of the members; the caller keeps them current.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class PySyncObjConsensus:
         me: str,
         listen: socket.socket,
         cluster_id: str,
-        key: bytes,
+        tls: PeerTls,
         addresses: Mapping[str, str],
         bootstrap: bool,
         folder: Path,
@@ -72,8 +72,8 @@ class PySyncObjConsensus:
         self._config = RaftConfig(
             me=me,
             listen=listen,
-            # Only nodes with this cluster's key can connect.
-            secret=HKDF(SHA256(), 32, salt=cluster_id.encode(), info=b"ariacluster raft 1").derive(key),
+            cluster_id=cluster_id,
+            tls=tls,
             addresses=dict(addresses),
             bootstrap=bootstrap,
             folder=folder,

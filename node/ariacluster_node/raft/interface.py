@@ -79,7 +79,7 @@ class Follower(msgspec.Struct, frozen=True, kw_only=True):
 class Consensus(Protocol):
     """The replicated log of a cluster. Entries are opaque bytes.
 
-    A node keeps its id for life; its address may change (`set_address`). Every node with the cluster's key may take part, at
+    A node keeps its id for life; its address may change (`set_address`). Every member of the cluster may take part, at
     first as a learner: it replicates the log, proposes and reads, but has no vote. The leader promotes and demotes one node at
     a time. A node that lost its log must come back with a new id, because it may vote twice otherwise.
 

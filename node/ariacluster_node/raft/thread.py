@@ -28,6 +28,7 @@ from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import Message
 from ariacluster_node.raft.transport.sockets import Sockets
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 
 log = structlog.get_logger()
 
@@ -94,11 +95,12 @@ class LoopBridge:
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters of the Raft thread. `secret` is derived from the cluster's key. `bootstrap`: create a new cluster."""
+    """Parameters of the Raft thread. `bootstrap`: create a new cluster."""
 
     me: str
     listen: socket.socket
-    secret: bytes
+    cluster_id: str
+    tls: PeerTls
     addresses: Mapping[str, str]
     bootstrap: bool
     folder: Path
@@ -227,10 +229,10 @@ class RaftThread:
                 f"The log in {config.folder} cannot be used: {error.strerror or error}. Repair that folder, or choose another "
                 "with --data."
             ) from error
-        sockets = Sockets(self._after_socket_event, config.admission, config.peers)
+        sockets = Sockets(self._after_socket_event, config.tls, config.admission, config.peers)
         self.links = PeerConnections(
             config.me,
-            secret=config.secret,
+            cluster_id=config.cluster_id,
             port=config.listen.getsockname()[1],
             wire=sockets,
             clock=now,

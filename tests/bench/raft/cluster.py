@@ -15,6 +15,9 @@ from typing import Any
 
 import msgspec
 
+from tests.support.fakes.site import identity_of
+from tests.support.raft.certificates import certificates_of
+
 from .pipe import Answer, Question
 
 ROOT = Path(__file__).parents[3]
@@ -33,6 +36,9 @@ class System(msgspec.Struct, frozen=True, kw_only=True):
     module: str
     options: dict[str, Any]
 
+
+NAMES = [f"n{number:02d}" for number in range(1, 33)]
+"""All are pinned from the start, so that learners can be added at any time."""
 
 OURS = System(name="ours", module="tests.bench.raft.ours", options={"synced": True})
 UNSYNCED = System(name="ours, no sync", module="tests.bench.raft.ours", options={"synced": False})
@@ -174,6 +180,8 @@ class Cluster:
                 "compact_entries": compact,
                 "watched": watched,
                 "port": node.port,
+                "identity": identity_of(node.name),
+                "members": certificates_of(NAMES),
             }
         else:
             more = {"me": node.address if node.name in self.voters else None}
@@ -219,7 +227,7 @@ class Cluster:
             await node.kill()
 
     def _make(self, *, vote: bool) -> Node:
-        name = f"n{len(self.nodes) + 1:02d}"
+        name = NAMES[len(self.nodes)]
         node = self.nodes[name] = Node(self.system, name, next(self._ports), self._folder / name)
         if vote:
             self.voters.append(name)

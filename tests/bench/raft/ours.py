@@ -23,6 +23,7 @@ from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.store.disk import Data, Disk, File
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.system.peer_tls import Identity, PeerTls
 from tests.bench.raft.load import Load, measured, task
 from tests.bench.raft.pipe import Answer, NodeEnd, Question
 
@@ -121,6 +122,8 @@ class Node:
         *,
         name: str,
         port: int,
+        identity: dict[str, str],
+        members: dict[str, str],
         addresses: Mapping[str, str],
         folder: str,
         bootstrap: bool,
@@ -158,12 +161,14 @@ class Node:
         listening.bind(("127.0.0.1", port))
         listening.listen(128)
         mock.patch.object(thread, "Disk", WatchedDisk).start()
+        tls = PeerTls(msgspec.convert(identity, Identity))
+        tls.trust(msgspec.convert(members, dict[str, bytes]))
         self._consensus = PySyncObjConsensus(
             self._machine,
             me=name,
             listen=listening,
             cluster_id="bench",
-            key=b"b" * 32,
+            tls=tls,
             addresses=addresses,
             bootstrap=bootstrap,
             folder=Path(folder),

@@ -20,11 +20,16 @@ import pytest
 import structlog
 
 from tests.support import processes
+from tests.support.fakes.site import identity_of
 from tests.support.ports import free_ports
+from tests.support.raft.certificates import certificates_of
 from tests.support.raft.node import Line, NoResponse, Refused, Row, Setup, chained
 
 ROUNDS = int(os.environ.get("RAFT_ROUNDS", "40"))
 SEED = int(os.environ.get("RAFT_SEED") or random.SystemRandom().randrange(2**32))
+
+GENERATIONS = 16
+"""Nodes that may follow each other in one slot. All are pinned from the start."""
 
 NODES = 5
 WORKERS = 16
@@ -44,7 +49,7 @@ class Member:
 
     def __init__(self, number: int, folder: Path) -> None:
         self.ports = free_ports(2)
-        self._number = number
+        self.names = [f"n{number}" + "i" * generation for generation in range(GENERATIONS)]
         self._base = folder
         self._generation = 0
         self.process: processes.Process | None = None
@@ -52,7 +57,7 @@ class Member:
 
     @property
     def me(self) -> str:
-        return f"n{self._number}" + "i" * self._generation
+        return self.names[self._generation]
 
     @property
     def folder(self) -> Path:
@@ -87,7 +92,8 @@ class Five:
         if member.folder not in self.folders:
             self.folders.append(member.folder)
         setup = Setup(
-            me=member.me,
+            identity=identity_of(member.me),
+            members=certificates_of(name for other in self.members for name in other.names),
             port=member.ports,
             control=member.control,
             folder=str(member.folder),

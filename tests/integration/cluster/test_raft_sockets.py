@@ -14,13 +14,13 @@ import psutil
 import pytest
 from structlog.testing import capture_logs
 
+from ariacluster_node.raft.transport import connection_pool
 from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 from ariacluster_node.raft.transport.sockets import Sockets
 from ariacluster_node.system.peer_address_check import PeerAddresses
-
-SECRET = bytes(range(32))
+from tests.support.raft.certificates import certificates_of, tls_of
 
 
 async def until(condition: Callable[[], bool], *, within: float = 10.0) -> None:
@@ -41,10 +41,11 @@ class Node:
         self.got: list[tuple[str, Message]] = []
         self.ups = self.downs = 0
         self.on_message: Callable[[str, Message], None] = lambda peer, message: None
-        self.sockets = Sockets(lambda: self.links.tick(), peers=PeerAddresses(invited=invited.split()))
+        self.tls = tls_of(name, "abc")
+        self.sockets = Sockets(lambda: self.links.tick(), self.tls, peers=PeerAddresses(invited=invited.split()))
         self.links = PeerConnections(
             name,
-            secret=SECRET,
+            cluster_id="c" * 16,
             port=self.port,
             wire=self.sockets,
             clock=time.monotonic,
@@ -167,6 +168,40 @@ async def test_killed_node_reconnects_on_the_same_port(start: Start, killed: str
     await check(new, other)
 
 
+@pytest.mark.parametrize("removed", ["a", "c"], ids=["it has dialed", "it was dialed"])
+async def test_removed_member_is_disconnected_at_once(start: Start, removed: str) -> None:
+    _, b, _ = await linked(start, "a", "b", "c")
+    remaining = {"a", "c"} - {removed}
+    await asyncio.to_thread(b.tls.trust, certificates_of(remaining))
+    await until(lambda: b.links.connected == remaining, within=1)
+    assert (b.ups, b.downs) == (2, 1)
+
+
+async def test_node_is_refused_until_it_is_pinned_and_then_dialed_at_once(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection_pool, "FIRST_RETRY_S", 3600.0)
+    a, d = await start("a"), await start("d")
+    with capture_logs() as logs:
+        introduce(a, d)
+        await until(lambda: len(logs) == 4)  # each has dialed once, and both ends say why it failed
+    assert all("member" in line["reason"] or "cluster" in line["reason"] for line in logs), logs
+    assert a.ups == d.ups == 0
+    a.tls.trust(certificates_of("ad"))
+    await until(lambda: a.ups == d.ups == 1)
+    await check(a, d)
+
+
+async def test_backlog_arrives_in_order_when_the_peer_reads_again(start: Start) -> None:
+    a, b = await linked(start, "a", "b")
+    sent = []
+    while not a.links.congested("b"):
+        sent.append(piece(300_000))
+        a.send_now("b", sent[-1])
+    await until(lambda: len(b.got) == len(sent))
+    assert [message for _, message in b.got] == sent
+
+
 async def test_peer_may_start_later(start: Start) -> None:
     a = await start("a")
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -195,7 +230,7 @@ async def test_invalid_address_fails(start: Start, address: str) -> None:
 
         def received(self, data: bytes) -> None: ...
 
-        def lost(self) -> None: ...
+        def lost(self, refusal: str | None = None) -> None: ...
 
     a.sockets.dial(address.format(over=65_536 + a.port), Dialing())  # the resolver would cut that port to 16 bits
     assert not failed  # the callback is not called synchronously
@@ -240,8 +275,8 @@ async def test_ipv4_mapped_address_is_reported_as_ipv4(start: Start) -> None:
     "garbage",
     [
         b"GET / HTTP/1.1\r\n\r\n",
-        b"\x16\x03\x01\x02\x00\x01\x00\x01",
-        b"\xff\xff\xff\xff",
+        b"\x16\x00\x01\x02\x00\x01\x00\x01",
+        b"\xff\xff\xff\xff\xff",
         struct.pack(">I", 48) + bytes(48),
     ],
 )
@@ -296,8 +331,7 @@ async def test_peer_that_does_not_read_is_disconnected(start: Start) -> None:
     """The peer sends keep-alives but reads nothing. Large messages are held back, and at 16 MiB the connection closes."""
     a, b = await linked(start, "a", "b")
     (connection,) = b.sockets._open
-    assert connection._transport is not None
-    connection._transport.pause_reading()
+    asyncio.get_running_loop().remove_reader(connection._fd)
     message = piece(500_000)
     sent = 0
     while not a.links.congested("b"):
@@ -375,4 +409,4 @@ async def test_close_while_connecting_and_sending(start: Start) -> None:
     await b.stop()
     own = {connection.laddr.port for connection in psutil.Process().net_connections("tcp") if connection.laddr}
     assert not own & {a.port, b.port}
-    assert a.sockets._tasks == set() and a.sockets._open == {}
+    assert a.sockets._tasks == set() and a.sockets._open == set()

@@ -26,10 +26,11 @@ from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
-from tests.integration.security.test_raft_hostile import Rogue, secret_of
+from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import nodes, ports, processes
 from tests.support.commands import output_of
 from tests.support.demo import webapp
+from tests.support.fakes.site import identity_of
 from tests.support.nodes import Node
 from tests.support.servers.origin import serving
 
@@ -91,7 +92,7 @@ async def admitted(node: Node) -> Membership:
 
 async def write_to_log(leader: Node, membership: Membership, *commands: Command) -> None:
     """Append commands to the log without validation."""
-    rogue = await Rogue.dials(leader.port + 1, secret_of(membership.cluster_id, bytes.fromhex(membership.key)))
+    rogue = await Rogue.dials(leader.port + 1, membership.cluster_id, identity_of("e" * 16))
     for number, command in enumerate(commands):
         proposal = Proposal(id=f"{random.getrandbits(64):016x}", at=0, node="e" * 16, commands=(command,))
         rogue.send(messages.encode([messages.ForwardProposal(number, b"\0" + log_codec.encode_proposal(proposal))]))

@@ -23,8 +23,9 @@ from ariacluster_node.raft.transport import messages
 from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
 from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.integration.security.test_attacks import admitted, serves
-from tests.integration.security.test_raft_hostile import Rogue, secret_of
+from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import nodes
+from tests.support.fakes.site import identity_of
 from tests.support.nodes import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
@@ -79,11 +80,10 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 async def test_messages_of_a_hostile_member_do_not_stop_the_consensus(node: Node) -> None:
     membership, chance = await admitted(node), random.Random(17)
-    secret = secret_of(membership.cluster_id, bytes.fromhex(membership.key))
     kinds = get_args(messages.Message)
 
-    async def talk(number: int) -> None:
-        rogue = await Rogue.dials(node.port + 1, secret, f"mallory{number}")
+    async def talk() -> None:
+        rogue = await Rogue.dials(node.port + 1, membership.cluster_id, identity_of("e" * 16))
         try:
             for _ in range(20):
                 kind = chance.choice(kinds)
@@ -96,9 +96,10 @@ async def test_messages_of_a_hostile_member_do_not_stop_the_consensus(node: Node
         finally:
             rogue.ends[1].transport.abort()
 
-    for number in range(40):
+    await talk()  # it must get in, or the rest would prove nothing
+    for _ in range(39):
         with suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
-            await talk(number)
+            await talk()
     await serves(node)
     status, task = await node.post("/tasks", {"url": "ftp://192.0.2.1/f", "paused": True})
     assert status == 201, task

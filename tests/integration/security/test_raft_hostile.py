@@ -8,20 +8,24 @@ import base64
 import itertools
 import os
 import pickle
+import re
 import socket
+import ssl
 import struct
 import time
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 import psutil
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.raft import pysyncobj_patch
@@ -31,15 +35,20 @@ from ariacluster_node.raft.store.snapshots import SnapshotMeta, Snapshots
 from ariacluster_node.raft.store.wal import Wal
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.raft.transport.connection import Hello
-from ariacluster_node.raft.transport.noise import Cipher, Handshake
+from ariacluster_node.raft.transport.connection_pool import MAX_UNAUTHENTICATED
+from ariacluster_node.system.peer_tls import Identity, PeerTls, create_identity
 from tests.support import processes
+from tests.support.fakes.site import identity_of
 from tests.support.ports import free_ports
+from tests.support.raft.certificates import certificates_of, tls_of
 from tests.support.raft.ledger import Ledger
 from tests.support.raft.node import Line, NoResponse, Refused, Setup
 
 WITHIN_S = 20.0
 CLOSED_WITHIN_S = 10.0
 """A handshake has 3 s; the rest is for a busy machine."""
+
+TLS_ALERT = rb"(?s)\x15\x03.\x00\x02\x02."
 
 GARBAGE_PER_S = 200
 GARBAGE_S = 3.0
@@ -65,7 +74,8 @@ class Watched:
         self.marker = folder / "boom"
         self.bomb = pickle.dumps(Bomb(self.marker), protocol=2)
         self.setup = Setup(
-            me=me,
+            identity=identity_of(me),
+            members=certificates_of(["a", "b", "c", "mallory"]),
             port=ports,
             control=ports + 1,
             folder=str(folder / me),
@@ -168,40 +178,89 @@ def pysyncobj_message(message: object) -> bytes:
     return struct.pack("i", len(data)) + data
 
 
-def secret_of(cluster_id: str, key: bytes) -> bytes:
-    return HKDF(SHA256(), 32, salt=cluster_id.encode(), info=b"ariacluster raft 1").derive(key)
+def presenting(identity: Identity | None) -> ssl.SSLContext:
+    """Return a client context that presents this certificate and accepts any server."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if identity is None else PeerTls(identity).client_context
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def client_hello() -> bytes:
+    """Return the first message of a TLS handshake."""
+    outgoing = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        presenting(None).wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    return outgoing.read()
+
+
+def signed_by(issuer: str, subject: str) -> Identity:
+    """Return the identity of `subject` with a certificate from `issuer` that may sign further ones."""
+    identity = identity_of(subject)
+    builder = x509.CertificateBuilder(
+        issuer_name=x509.Name.from_rfc4514_string(f"CN={issuer}"),
+        subject_name=x509.Name.from_rfc4514_string(f"CN={subject}"),
+        public_key=identity.load_key().public_key(),
+        serial_number=2,
+        not_valid_before=datetime(2000, 1, 1, tzinfo=UTC),
+        not_valid_after=datetime(9999, 1, 1, tzinfo=UTC),
+    ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    certificate = builder.sign(identity_of(issuer).load_key(), SHA256())
+    return msgspec.structs.replace(identity, certificate=certificate.public_bytes(Encoding.DER))
+
+
+async def is_greeted(node: Watched, context: ssl.SSLContext, hello: bytes | None = None) -> bool:
+    """Send a hello, by default a valid one. Return whether the node answers, rather than closing the connection."""
+    try:
+        rogue = await Rogue.greets(node.setup.port, context, hello or hello_of(node.setup.cluster_id))
+    except (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError):
+        return False
+    rogue.ends[1].transport.abort()
+    return True
+
+
+def hello_of(cluster_id: str) -> bytes:
+    return msgspec.msgpack.encode(Hello(1, cluster_id, 0))
 
 
 class Rogue:
-    """A malicious member with the right key."""
+    """A malicious member."""
 
-    def __init__(self, ends: Ends, sending: Cipher, receiving: Cipher) -> None:
+    def __init__(self, ends: Ends) -> None:
         self.ends = ends
-        self._sending = sending
-        self._receiving = receiving
 
     @classmethod
     async def joins(cls, node: Watched, me: str = "mallory") -> "Rogue":
-        return await cls.dials(node.setup.port, secret_of(node.setup.cluster_id, node.setup.key), me)
+        return await cls.dials(node.setup.port, node.setup.cluster_id, identity_of(me))
 
     @classmethod
-    async def dials(cls, port: int, secret: bytes, me: str = "mallory") -> "Rogue":
-        """The empty frame at the end proves that it holds the key."""
-        handshake = Handshake(True, secret, entropy=os.urandom)
-        ends = await asyncio.open_connection("127.0.0.1", port)
-        ends[1].write(framed(handshake.write(msgspec.msgpack.encode(Hello(1, me, 0)))))
-        handshake.read(await cls._frame(ends))
-        rogue = cls(ends, *handshake.split())
+    async def dials(cls, port: int, cluster_id: str, identity: Identity) -> "Rogue":
+        return await cls.greets(port, presenting(identity), hello_of(cluster_id))
+
+    @classmethod
+    async def greets(cls, port: int, context: ssl.SSLContext, hello: bytes) -> "Rogue":
+        rogue = cls(await asyncio.open_connection("127.0.0.1", port, ssl=context))
+        try:
+            rogue.send(hello)
+            await cls._frame(rogue.ends)
+        except BaseException:
+            rogue.ends[1].transport.abort()
+            raise
         rogue.send(b"")
         return rogue
 
     def send(self, frame: bytes) -> None:
-        self.ends[1].write(framed(self._sending.encrypt(frame)))
+        self.ends[1].write(framed(frame))
+
+    async def reads(self) -> None:
+        """Ask for the read index and wait for it. Raises `IncompleteReadError` or `OSError` if the node disconnects."""
+        self.send(messages.encode([messages.ReadIndexRequest(7)]))
+        while not any(isinstance(message, messages.ReadIndexReply) for message in await self.hears()):
+            continue
 
     async def hears(self) -> list[messages.Message]:
         """Return the next messages, or raise TimeoutError."""
         async with asyncio.timeout(CLOSED_WITHIN_S):
-            while not (frame := self._receiving.decrypt(await self._frame(self.ends))):
+            while not (frame := await self._frame(self.ends)):
                 continue
         return messages.decode(frame)
 
@@ -229,7 +288,6 @@ async def test_pysyncobj_unpickles_nothing(node: Watched) -> None:
 
 
 async def test_unauthenticated_data_is_not_decoded(node: Watched) -> None:
-    wrong = Handshake(True, bytes(32), entropy=os.urandom)
     text = [
         node.bomb,
         framed(node.bomb),
@@ -237,7 +295,7 @@ async def test_unauthenticated_data_is_not_decoded(node: Watched) -> None:
         *(pysyncobj_message(m) for m in (Bomb(node.marker), b"status", "readonly", "127.0.0.1:1")),
         *(pysyncobj_message(m) for m in (["status"], ["add", "127.0.0.1:1"], ["remove", node.address])),
         *(pysyncobj_message(m) for m in (["transfer"], ["set_version", 1])),
-        framed(wrong.write(node.bomb)),
+        framed(hello_of(node.setup.cluster_id)),
         framed(bytes(32) + node.bomb),
         struct.pack(">I", 100_000_000) + node.bomb,
         struct.pack(">I", 200) + node.bomb[:10],
@@ -247,16 +305,59 @@ async def test_unauthenticated_data_is_not_decoded(node: Watched) -> None:
         os.urandom(100_000),
     ]
     answers = await asyncio.gather(*[is_closed(await send_raw(node, data)) for data in text])
-    assert set(answers) == {b""}, "strangers are not answered"
+    assert all(re.fullmatch(TLS_ALERT, answer) for answer in answers if answer), "strangers get at most an alert"
     await node.is_healthy()
+
+
+async def test_only_members_of_this_cluster_are_greeted(node: Watched) -> None:
+    authority = signed_by("mallory", "mallory")
+    await node.line.ask("trust", node.setup.members | {"mallory": authority.certificate})
+    outdated = presenting(authority)
+    outdated.minimum_version = outdated.maximum_version = ssl.TLSVersion.TLSv1_2
+    for case, context in {
+        "no certificate": presenting(None),
+        "a stranger": presenting(identity_of("stranger")),
+        "a stranger with a member's id": presenting(create_identity("b")),
+        "a stranger, signed by a member": presenting(signed_by("mallory", "stranger")),
+        "a member's id, signed by another member": presenting(signed_by("mallory", "b")),
+        "a copy of the node itself": presenting(identity_of("a")),
+        "TLS 1.2": outdated,
+    }.items():
+        assert not await is_greeted(node, context), case
+    assert not await is_greeted(node, presenting(authority), hello_of("another cluster"))
+    assert await is_greeted(node, presenting(authority))
+    await node.is_healthy()
+
+
+async def test_removed_member_is_out_although_it_names_another_id(node: Watched) -> None:
+    honest, context = await Rogue.joins(node, "b"), presenting(identity_of("mallory"))
+    lie = msgspec.msgpack.encode({"version": 1, "cluster_id": node.setup.cluster_id, "port": 0, "node": "b"})
+    liar = await Rogue.greets(node.setup.port, context, lie)
+    spare = Rogue(await asyncio.open_connection("127.0.0.1", node.setup.port, ssl=context))
+    await liar.reads()
+    await node.line.ask("trust", certificates_of("ab"))
+    await honest.reads()  # a second connection of b would have replaced this one
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+        await liar.reads()
+    spare.send(lie)
+    assert await is_closed(spare.ends) == b""
+    assert not await is_greeted(node, context)
+    for rogue in (honest, liar):
+        rogue.ends[1].transport.abort()
+
+
+async def test_unfinished_tls_handshakes_are_limited_in_number_and_time(node: Watched) -> None:
+    process = psutil.Process(node.process.pid)
+    before = process.num_fds()
+    stalled = [await send_raw(node, client_hello()) for _ in range(MAX_UNAUTHENTICATED + 40)]
+    assert await is_greeted(node, presenting(identity_of("b")))
+    assert process.num_fds() <= before + MAX_UNAUTHENTICATED
+    await asyncio.gather(*map(is_closed, stalled))
 
 
 async def test_invalid_message_closes_only_its_connection(node: Watched) -> None:
     encode = msgspec.msgpack.encode
-    handshake = Handshake(True, secret_of(node.setup.cluster_id, node.setup.key), entropy=os.urandom)
-    assert await is_closed(await send_raw(node, framed(handshake.write(node.bomb[:150])))) == b"", (
-        "a hello is no pickle"
-    )
+    assert not await is_greeted(node, presenting(identity_of("mallory")), node.bomb[:150]), "a hello is no pickle"
     for number, frame in enumerate(
         (
             node.bomb,
@@ -500,7 +601,7 @@ async def test_other_pysyncobj_version_is_refused(tmp_path: Path, monkeypatch: p
         me="a",
         listen=listen,
         cluster_id="c" * 16,
-        key=b"k" * 32,
+        tls=tls_of("a", "a"),
         addresses={},
         bootstrap=True,
         folder=tmp_path / "raft",
@@ -555,6 +656,7 @@ async def flood(nodes: list[Watched]) -> int:
     """Open many connections that send garbage or nothing. Return their number."""
     loop = asyncio.get_running_loop()
     held: deque[socket.socket] = deque()
+    hello = client_hello()
     start, sent = time.monotonic(), 0
     try:
         while (passed := time.monotonic() - start) < GARBAGE_S:
@@ -565,9 +667,7 @@ async def flood(nodes: list[Watched]) -> int:
             held[-1].setblocking(False)
             with suppress(ConnectionError):
                 await loop.sock_connect(held[-1], ("127.0.0.1", nodes[sent % len(nodes)].setup.port))
-                await loop.sock_sendall(
-                    held[-1], (os.urandom(1000), framed(os.urandom(100)), nodes[0].bomb, b"")[sent % 4]
-                )
+                await loop.sock_sendall(held[-1], (os.urandom(1000), hello, nodes[0].bomb, b"")[sent % 4])
             sent += 1
             if len(held) > 400:
                 held.popleft().close()

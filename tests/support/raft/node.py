@@ -30,6 +30,7 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster_node.raft import thread
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.core import Core
+from ariacluster_node.system.peer_tls import Identity, PeerTls
 
 ROWS = 256
 """Rows in one chunk of a snapshot."""
@@ -66,9 +67,11 @@ LATE = ("concurrent.futures.thread", "cryptography.hazmat.backends.openssl.backe
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of one node. All but `control` are arguments of `PySyncObjConsensus`."""
+    """The settings of one node. Most are arguments of `PySyncObjConsensus`."""
 
-    me: str
+    identity: Identity
+    members: dict[str, bytes]
+    """The pinned certificates, by node id."""
     port: int
     control: int
     """The control port on loopback."""
@@ -76,7 +79,6 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     addresses: dict[str, str] = {}
     bootstrap: bool = False
     cluster_id: str = "c" * 16
-    key: bytes = b"k" * 32
     compact_entries: int = 400
     keep_entries: int | None = None
     audit: str | None = None
@@ -84,6 +86,10 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     def command(self) -> list[str]:
         """Return the command line."""
         return [sys.executable, "-P", __file__, msgspec.json.encode(self).decode()]
+
+    @property
+    def me(self) -> str:
+        return self.identity.node_id
 
     @property
     def history(self) -> Path:
@@ -220,7 +226,8 @@ def writer_to(path: Path) -> Callable[[str], None]:
 class Node:
     """Handles control requests."""
 
-    def __init__(self, consensus: PySyncObjConsensus, table: Table) -> None:
+    def __init__(self, consensus: PySyncObjConsensus, table: Table, tls: PeerTls) -> None:
+        self._tls = tls
         self._consensus = consensus
         self._table = table
 
@@ -252,6 +259,9 @@ class Node:
 
     async def answer_transfer(self, timeout: float) -> None:
         await self._consensus.transfer(timeout=timeout)
+
+    async def answer_trust(self, members: dict[str, str]) -> None:
+        self._tls.trust(msgspec.convert(members, dict[str, bytes]))
 
     async def answer_table(self) -> list[Row]:
         return self._table.rows
@@ -299,12 +309,14 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
     folder.mkdir(parents=True, exist_ok=True)
     record = writer_to(setup.history)
     table = Table(record)
+    tls = PeerTls(setup.identity)
+    tls.trust(setup.members)
     consensus = PySyncObjConsensus(
         table,
         me=setup.me,
         listen=socket.create_server(("127.0.0.1", setup.port)),
         cluster_id=setup.cluster_id,
-        key=setup.key,
+        tls=tls,
         addresses=setup.addresses,
         bootstrap=setup.bootstrap,
         folder=folder / "raft",
@@ -315,7 +327,9 @@ async def running(setup: Setup, ended: "asyncio.Future[str]") -> AsyncIterator[N
         watch(Path(setup.audit))
     record(f"begun {os.getpid()}")
     await consensus.start()
-    server = await asyncio.start_server(Node(consensus, table).serve, "127.0.0.1", setup.control, limit=MAX_LINE_BYTES)
+    server = await asyncio.start_server(
+        Node(consensus, table, tls).serve, "127.0.0.1", setup.control, limit=MAX_LINE_BYTES
+    )
     leases = asyncio.create_task(note_leases(consensus, record))
     try:
         yield

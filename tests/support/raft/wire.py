@@ -10,7 +10,7 @@ from ariacluster_node.raft.transport.connection import Stream, StreamHandler
 from ariacluster_node.raft.transport.connection_pool import PeerConnections
 from ariacluster_node.raft.transport.messages import InstallSnapshot, Message, TimeoutNow
 
-SECRET = b"the key of the cluster: 32 bytes"
+CLUSTER_ID = "c" * 16
 PORT = 8001
 A, B, C = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 
@@ -28,6 +28,10 @@ class End:
         self.written: list[bytes] = []
         self.is_closed = False
         self.is_stuck = False  # the other side does not read
+
+    @property
+    def peer(self) -> str | None:
+        return self.network.names.get(self.other.host)
 
     def write(self, data: bytes) -> None:
         if not self.is_closed:
@@ -72,6 +76,7 @@ class Network:
 
     def __init__(self) -> None:
         self.listeners: dict[str, Callable[[Stream, str], StreamHandler]] = {}
+        self.names: dict[str, str] = {}  # the node id of each host, in place of certificates
         self.dials: list[_Dial] = []
         self.ends: list[End] = []
         self.dialed = 0
@@ -156,16 +161,17 @@ class Clock:
 class Node:
     """A node that has only connections. `events` records the callbacks: ("+", peer), ("-", peer) and (peer, messages)."""
 
-    def __init__(self, lan: "Lan", name: str, host: str, *, secret: bytes, port: int, seed: int) -> None:
+    def __init__(self, lan: "Lan", name: str, host: str, *, cluster_id: str, port: int, seed: int) -> None:
         self.lan = lan
         self.name = name
         self.host = host
         self.events: list[tuple[str, object]] = []
         self.react: Callable[[str, object], None] = lambda what, about: None
+        lan.network.names[host] = name
         lan.network.listeners[f"{host}:{PORT}"] = lambda stream, host: self.links.accepted(stream, host)
         self.links = PeerConnections(
             name,
-            secret=secret,
+            cluster_id=cluster_id,
             port=port,
             wire=lan.network.wire(host),
             clock=lan.clock,
@@ -231,7 +237,7 @@ class Deaf:
     def received(self, data: bytes) -> None:
         self.captured += data
 
-    def lost(self) -> None:
+    def lost(self, refusal: str | None = None) -> None:
         self.is_lost = True
 
 
@@ -244,9 +250,9 @@ class Lan:
     nodes: list[Node] = field(default_factory=list)
     created_at: int = 0
 
-    def node(self, name: str, host: str, *, secret: bytes = SECRET, port: int = PORT) -> Node:
+    def node(self, name: str, host: str, *, cluster_id: str = CLUSTER_ID, port: int = PORT) -> Node:
         self.created_at += 1
-        node = Node(self, name, host, secret=secret, port=port, seed=self.created_at)
+        node = Node(self, name, host, cluster_id=cluster_id, port=port, seed=self.created_at)
         self.nodes.append(node)
         return node
 

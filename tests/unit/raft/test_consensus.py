@@ -9,6 +9,7 @@ import pytest
 from ariacluster.domain.errors import UnsupportedCommand
 from ariacluster_node.raft.consensus import PySyncObjConsensus
 from ariacluster_node.raft.thread import LoopBridge
+from tests.support.raft.certificates import tls_of
 from tests.support.raft.ledger import Ledger
 
 
@@ -24,8 +25,8 @@ async def test_node_exits_if_only_it_cannot_apply_an_entry(error: Exception, end
     reasons: list[str] = []
     with socket.socket() as listen:
         consensus = PySyncObjConsensus(
-            Machine(), me="a", listen=listen, cluster_id="c", key=b"k", addresses={}, bootstrap=True, folder=tmp_path,
-            on_failure=reasons.append,
+            Machine(), me="a", listen=listen, cluster_id="c", tls=tls_of("a", "a"), addresses={}, bootstrap=True,
+            folder=tmp_path, on_failure=reasons.append,
         )  # fmt: skip
         consensus._inbox = LoopBridge(asyncio.get_running_loop())
         consensus.on_entry(1, b"")

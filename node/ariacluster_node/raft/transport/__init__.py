@@ -1,7 +1,7 @@
 """Encrypted connections between the members.
 
-Entry point: `connection_pool.py`; only `sockets.py` does IO.
+Entry point: `connection_pool.py`; only `sockets.py` does IO and TLS.
 
 Invariants:
-- Nothing is parsed before the peer has proved that it has the cluster's key.
+- Nothing is parsed before the peer has authenticated with a member's certificate.
 """

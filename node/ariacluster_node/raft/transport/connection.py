@@ -1,8 +1,7 @@
 """One connection to a peer: a handshake, then frames of messages. Sans-IO and deterministic.
 
-Everything is prefixed with its length (4 bytes, big-endian). Each side sends one handshake message that contains a
-hello, and then frames. An empty frame is a ping. Nothing is parsed before it is authenticated. Invalid or oversized
-data closes only this connection.
+Everything is prefixed with its length (4 bytes, big-endian). Each side sends a hello, and then frames. An empty frame is
+a ping. The stream encrypts the data and authenticates the peer. Invalid or oversized data closes only this connection.
 """
 
 import enum
@@ -13,18 +12,14 @@ from typing import Protocol
 import msgspec
 
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Inconsistent, Message, decode
-from ariacluster_node.raft.transport.noise import TAG_BYTES, Cipher, Handshake, NotAuthentic
 
 VERSION = 1
 """Version of the hello and the messages. It is read before the rest of the hello."""
 
-MAX_HANDSHAKE_BYTES = 256
-"""Largest message from a peer that is not authenticated yet."""
-
-MAX_NODE_ID_BYTES = 64
+MAX_HELLO_BYTES = 256
 
 HANDSHAKE_S = 3.0
-"""Time limit for the handshake."""
+"""Time limit for the TLS handshake and the hellos together."""
 
 DIAL_S = 4.0
 """Time limit for connecting, in case the socket layer does not time out first."""
@@ -44,7 +39,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Stream(Protocol):
-    """A byte stream. Its methods never call the handler before they return."""
+    """An authenticated byte stream. Its methods never call the handler before they return."""
+
+    @property
+    def peer(self) -> str | None:
+        """The id of the member at the other end. No data passes in either direction before it is known."""
 
     def write(self, data: bytes) -> None: ...
 
@@ -62,7 +61,8 @@ class StreamHandler(Protocol):
     def opened(self, stream: Stream) -> None: ...
     def failed(self) -> None: ...
     def received(self, data: bytes) -> None: ...
-    def lost(self) -> None: ...
+    def lost(self, refusal: str | None = None) -> None:
+        """`refusal` says why the authentication has failed, if it has."""
 
 
 class Wire(Protocol):
@@ -71,10 +71,13 @@ class Wire(Protocol):
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Identity of the sender, encrypted in both handshake messages. `port`: where it listens, or 0."""
+    """The first message of each side. `port`: where the sender listens, or 0.
+
+    It names the cluster, because a node keeps its certificate when it moves to another one.
+    """
 
     version: int
-    node: str
+    cluster_id: str
     port: int
 
 
@@ -106,13 +109,12 @@ class Owner(Protocol):
 
 
 class PeerConnection:
-    """Implement `StreamHandler`. `peer`: the dialed node, or the one named in the hello; authenticated once established."""
+    """Implement `StreamHandler`. `peer`: the dialed node, or the stream's peer once its hello is accepted."""
 
     def __init__(
         self,
         owner: Owner,
         hello: Hello,
-        handshake: Handshake,
         clock: Callable[[], float],
         *,
         where: str,
@@ -127,11 +129,9 @@ class PeerConnection:
         self.established_at = 0.0
         self._owner = owner
         self._hello = hello
-        self._handshake = handshake
         self._clock = clock
         self._stream = stream
-        self._sending: Cipher
-        self._receiving: Cipher | None = None
+        self._has_hello = False
         self._held = bytearray()  # start of an incomplete frame
         self._due_bytes = 0  # bytes needed before parsing can continue
         self._queue: list[msgspec.Raw] = []
@@ -152,16 +152,16 @@ class PeerConnection:
         self._stream = stream
         self.state = State.HANDSHAKING
         self._since = self._clock()
-        stream.write(_framed(self._handshake.write(_encode(self._hello))))
+        stream.write(_framed(_encode(self._hello)))
 
     def failed(self) -> None:
         self._end("it cannot be reached")
 
-    def lost(self) -> None:
-        if self.dialed and self.state is State.HANDSHAKING:
-            self._end(
-                "it closed during the handshake: if this repeats, it has another key or is not a node", suspect=True
-            )
+    def lost(self, refusal: str | None = None) -> None:
+        if refusal is not None:
+            self._end(refusal, suspect=True)
+        elif self.dialed and self.state is State.HANDSHAKING:
+            self._end("it closed during the handshake: if this repeats, it is not in this cluster", suspect=True)
         else:
             self._end("the connection was lost")
 
@@ -183,7 +183,7 @@ class PeerConnection:
                 while end - position >= _length.size:
                     (size,) = _length.unpack_from(view, position)
                     known = self.state is State.ESTABLISHED
-                    if not TAG_BYTES <= size <= (MAX_FRAME_BYTES + TAG_BYTES if known else MAX_HANDSHAKE_BYTES):
+                    if size > (MAX_FRAME_BYTES if known else MAX_HELLO_BYTES):
                         self._end("it sent an invalid frame", suspect=True)
                         return
                     start, after = position + _length.size, position + _length.size + size
@@ -191,14 +191,12 @@ class PeerConnection:
                         self._due_bytes = after - position
                         break
                     position = after  # before the callback, which may raise
-                    if self._receiving is None:
-                        self._continue_handshake(bytes(view[start:after]))
+                    if self._has_hello:
+                        self._read_frame(bytes(view[start:after]))
                     else:
-                        self._read_frame(self._receiving.decrypt(view[start:after]))
+                        self._continue_handshake(bytes(view[start:after]))
                     if not self.is_open:
                         return
-        except NotAuthentic:
-            self._end("it does not have this cluster's key, or the bytes were changed on their way", suspect=True)
         finally:
             if not self.is_open:
                 self._held = bytearray()
@@ -262,19 +260,18 @@ class PeerConnection:
 
     # Internals.
 
-    def _continue_handshake(self, message: bytes) -> None:
-        payload = self._handshake.read(message)
+    def _continue_handshake(self, payload: bytes) -> None:
         reason = self._read_hello(payload)
         if reason is not None:
             self._end(reason, suspect=True)
             return
-        if not self.dialed:
-            self._send_content(self._handshake.write(_encode(self._hello)))
-        self._sending, self._receiving = self._handshake.split()
+        self._has_hello = True
         if self.dialed:
-            # Send a frame at once: only that shows the responder that the handshake was not a replay.
+            # The responder waits for a frame, so that an attempt that was given up never replaces a working connection.
             self._write(b"")
             self._establish()
+        else:
+            self._write(_encode(self._hello))
 
     def _read_hello(self, payload: bytes) -> str | None:
         try:
@@ -282,13 +279,17 @@ class PeerConnection:
             if version != VERSION:
                 return f"it speaks version {version} of the protocol, this node speaks {VERSION}: update the older one"
             hello = _decode_hello(payload)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, UnicodeDecodeError):
             return "its hello is invalid"
-        if not 0 < len(hello.node.encode()) <= MAX_NODE_ID_BYTES or not 0 <= hello.port <= 0xFFFF:
+        if not 0 <= hello.port <= 0xFFFF:
             return "its hello is invalid"
-        reason = self._owner.refuses(self, hello.node)
+        if hello.cluster_id != self._hello.cluster_id:
+            return "it belongs to another cluster"
+        assert self._stream is not None
+        assert self._stream.peer is not None
+        reason = self._owner.refuses(self, self._stream.peer)
         if reason is None:
-            self.peer, self.port = hello.node, hello.port
+            self.peer, self.port = self._stream.peer, hello.port
         return reason
 
     def _read_frame(self, frame: bytes) -> None:
@@ -311,10 +312,7 @@ class PeerConnection:
         self.established_at = self._clock()
         self._owner.established(self)
 
-    def _write(self, frame: bytes) -> None:
-        self._send_content(self._sending.encrypt(frame))
-
-    def _send_content(self, content: bytes) -> None:
+    def _write(self, content: bytes) -> None:
         assert self._stream is not None
         self._sent_at = self._clock()
         self._stream.write(_framed(content))

@@ -18,7 +18,6 @@ import structlog
 
 from ariacluster.protocol.quotas import oldest_of_greediest
 from ariacluster_node.raft.transport.connection import (
-    MAX_NODE_ID_BYTES,
     VERSION,
     Hello,
     PeerConnection,
@@ -28,7 +27,6 @@ from ariacluster_node.raft.transport.connection import (
     Wire,
 )
 from ariacluster_node.raft.transport.messages import Message
-from ariacluster_node.raft.transport.noise import Handshake
 
 __all__ = ["CONGESTED_BYTES", "PeerConnections", "Stream", "StreamHandler", "Wire"]
 
@@ -78,7 +76,7 @@ class PeerConnections:
         self,
         me: str,
         *,
-        secret: bytes,
+        cluster_id: str,
         port: int,
         wire: Wire,
         clock: Callable[[], float],
@@ -87,14 +85,10 @@ class PeerConnections:
         on_disconnected: Callable[[str], None],
         on_messages: Callable[[str, list[Message]], None],
     ) -> None:
-        """`secret`: 32 bytes, the same on all nodes of this cluster and on no other. `port`: where others can dial this
-        node, 0 if nowhere. `clock`: monotonic seconds."""
-        if not 0 < len(me.encode()) <= MAX_NODE_ID_BYTES:
-            raise ValueError(f"a node id has 1 to {MAX_NODE_ID_BYTES} bytes")
+        """`port`: where others can dial this node, 0 if nowhere. `clock`: monotonic seconds."""
         self.me = me
         self.addresses: dict[str, str] = {}
-        self._secret = secret
-        self._hello = Hello(VERSION, me, port)
+        self._hello = Hello(VERSION, cluster_id, port)
         self._wire = wire
         self._clock = clock
         self._entropy = entropy
@@ -156,6 +150,12 @@ class PeerConnections:
                 self._forget(peer.attempt)
         self._wanted = {node: self._wanted.get(node) or self._new_peer(node) for node in sorted(wanted)}
         self._sweep_due = self._clock()
+
+    def reset_backoff(self) -> None:
+        """Dial missing peers in the next tick, because the reason for earlier failures may be gone."""
+        self._sweep_due = now = self._clock()
+        for peer in self._wanted.values():
+            peer.due, peer.retry_s = now, FIRST_RETRY_S
 
     def send(self, node: str, message: Message) -> bool:
         """Queue it for `flush`; False if there is no link. ValueError if it is longer than a frame."""
@@ -286,8 +286,7 @@ class PeerConnections:
         return _Peer(self._clock() + (0.0 if self.me < node else LARGER_WAITS_S))
 
     def _begin(self, where: str, *, node: str | None = None, stream: Stream | None = None) -> PeerConnection:
-        handshake = Handshake(stream is None, self._secret, entropy=self._entropy)
-        link = PeerConnection(self, self._hello, handshake, self._clock, where=where, peer=node, stream=stream)
+        link = PeerConnection(self, self._hello, self._clock, where=where, peer=node, stream=stream)
         self._serial += 1
         self._serials[link] = self._serial
         return link

@@ -1,9 +1,10 @@
-"""TCP sockets for the connections, on an asyncio loop."""
+"""TCP sockets with mutual TLS for the connections, on an asyncio loop."""
 
 import asyncio
 import contextlib
 import errno
 import socket
+import ssl
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
@@ -13,6 +14,7 @@ from ariacluster.messages import to_text
 from ariacluster.protocol.allowed_networks import Admission
 from ariacluster_node.raft.transport.connection import Stream, StreamHandler
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 
 DIAL_TIMEOUT_S = 3.0
 """For all addresses of a name together."""
@@ -23,11 +25,20 @@ USER_TIMEOUT_MS = 5000
 ACCEPT_AGAIN_S = 0.2
 """Delay after `accept` has failed, usually because of too many open files."""
 
+RECORD_BYTES = 16 * 1024
+"""Largest TLS record (RFC 8446, 5.1). A smaller read could leave data in OpenSSL, where the loop doesn't see it."""
+
+RECORDS_PER_READ = 16
+"""A full batch of entries. After that, the other connections get their turn."""
+
+NOT_A_MEMBER = "it does not have the certificate of a known member"
+
 log = structlog.get_logger()
 
 
 class Acceptor(Protocol):
     def accepted(self, stream: Stream, host: str) -> StreamHandler: ...
+    def reset_backoff(self) -> None: ...
 
 
 class Sockets:
@@ -37,18 +48,24 @@ class Sockets:
     """
 
     def __init__(
-        self, on_work: Callable[[], None], admission: Admission | None = None, peers: PeerAddresses | None = None
+        self,
+        on_work: Callable[[], None],
+        tls: PeerTls,
+        admission: Admission | None = None,
+        peers: PeerAddresses | None = None,
     ) -> None:
         """`on_work` is called after each event of a connection. `admission`: addresses that may connect. `peers`: those that
         may be dialed."""
         self._peers = peers or PeerAddresses()
         self.on_work = on_work
+        self._tls = tls
+        self._watching = contextlib.ExitStack()
         self._admission = admission or Admission()
         self._acceptor: Acceptor
         self._loop: asyncio.AbstractEventLoop
         self._listening: socket.socket | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._open: dict[_Connection, asyncio.Future[None]] = {}
+        self._open: set[_Connection] = set()
         self._is_closed = False
 
     def attach(self, links: Acceptor) -> None:
@@ -57,6 +74,7 @@ class Sockets:
     async def start(self, sock: socket.socket | None) -> None:
         """Accept connections on the listening `sock` and take ownership of it. With None, only dial."""
         self._loop = asyncio.get_running_loop()
+        self._watching.callback(self._tls.watch(self._on_members_changed))
         if sock is not None:
             sock.setblocking(False)
             self._listening = sock
@@ -69,6 +87,7 @@ class Sockets:
     async def close(self) -> None:
         """Abort everything; no socket is open and nothing runs any more when it returns."""
         self._is_closed = True
+        self._watching.close()
         if self._listening is not None:
             # Stop accepting. Let the task handle a just accepted socket first; cancelling would leak it.
             self._loop.remove_reader(self._listening)
@@ -81,14 +100,28 @@ class Sockets:
             self._listening = None
         for connection in list(self._open):
             connection.close()
-        await asyncio.gather(*self._open.values())
+        await asyncio.sleep(0)  # for the handlers' `lost`
+
+    # Following the member list.
+
+    def _on_members_changed(self) -> None:
+        """Runs in any thread, possibly just after the loop has been closed."""
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._apply_members)
+
+    def _apply_members(self) -> None:
+        for connection in list(self._open):
+            if connection.peer != self._tls.member_of(connection.certificate):
+                connection.close()
+        self._acceptor.reset_backoff()
+        self.on_work()
 
     # Accepting.
 
     async def _accept(self, listening: socket.socket) -> None:
         # asyncio's server would log an error every second while there are too many open files.
         has_warned = False
-        while True:
+        while not self._is_closed:
             try:
                 sock, peer = await self._loop.sock_accept(listening)
             except OSError as error:
@@ -102,30 +135,38 @@ class Sockets:
             if self._is_closed:
                 sock.close()
                 return
-            host = _host(peer)
+            self._admit(sock, _host(peer))
+            await asyncio.sleep(0)  # `sock_accept` never yields during a flood of connections
+
+    def _admit(self, sock: socket.socket, host: str) -> None:
+        with sock:
             if why := self._admission.refusal(host):
                 if self._admission.should_log():
                     log.warning("connection refused", address=host, reason=to_text(why))
-                sock.close()
-                continue
+                return
             try:
                 _tune(sock)
+                connection = _Connection(self, sock, server_side=True)
             except OSError:  # the peer has closed already
-                sock.close()
-            else:
-                await self._adopt(sock, _Connection(self, host=host))
+                return
+        # The acceptor gets the connection before its TLS handshake, so that its limits cover the handshake, too.
+        connection.start(self._acceptor.accepted(connection, host))
+        self.on_work()
 
     # Dialing.
 
     async def _connect(self, address: str, handler: StreamHandler) -> None:
-        connection = _Connection(self, handler=handler)
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 sock = await self._reach(address)
+            with sock:
+                connection = _Connection(self, sock, server_side=False)
         except (OSError, ValueError):  # includes TimeoutError, and UnicodeError for invalid names
-            connection.guarded(handler.failed)
+            handler.failed()
+            self.on_work()
         else:
-            await self._adopt(sock, connection)
+            connection.start(handler)
+            connection.guarded(handler.opened, connection)
 
     async def _reach(self, address: str) -> socket.socket:
         """Connect to the first address that responds. Raises `OSError`, or `ValueError` for an invalid address."""
@@ -151,10 +192,6 @@ class Sockets:
 
     # Both directions.
 
-    async def _adopt(self, sock: socket.socket, connection: "_Connection") -> None:
-        """Pass the socket to asyncio, which closes it in any case."""
-        await self._loop.create_connection(lambda: connection, sock=sock)
-
     def _begin(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
@@ -166,59 +203,131 @@ class Sockets:
             self._loop.call_exception_handler({"message": "the sockets failed", "exception": error, "task": task})
 
 
-class _Connection(asyncio.Protocol):
-    """Implement `Stream` and forward asyncio's events."""
+class _Connection:
+    """Implement `Stream` with a non-blocking TLS socket.
 
-    def __init__(self, sockets: Sockets, *, handler: StreamHandler | None = None, host: str = "") -> None:
+    asyncio's TLS transport needs several more calls for each message, which made an idle node a quarter more expensive.
+    """
+
+    def __init__(self, sockets: Sockets, sock: socket.socket, *, server_side: bool) -> None:
+        """Take the file descriptor from `sock`. Raises `OSError` if the peer has reset the connection."""
+        self.peer: str | None = None
+        self.certificate: bytes | None = None
         self._sockets = sockets
+        self._loop = sockets._loop
+        self._handler: StreamHandler
+        self._unsent = bytearray()
+        self._is_closed = False
+        context = sockets._tls.server_context if server_side else sockets._tls.client_context
+        sock.getpeername()  # `wrap_socket` would accept a socket that is no longer connected
+        self._sock = context.wrap_socket(sock, server_side=server_side, do_handshake_on_connect=False)
+        self._fd = self._sock.fileno()
+        sockets._open.add(self)
+
+    def start(self, handler: StreamHandler) -> None:
+        """Begin the TLS handshake."""
         self._handler = handler
-        self._host = host
-        self._transport: asyncio.Transport | None = None
+        if not self._is_closed:
+            self._loop.add_writer(self._fd, self._continue_handshake)
 
     def write(self, data: bytes) -> None:
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(data)
+        if self._is_closed:
+            return
+        must_wait = self.peer is None or bool(self._unsent)
+        self._unsent += data
+        if not must_wait:
+            self._send()
 
-    def close(self) -> None:
-        if self._transport is not None:
-            self._transport.abort()
+    def close(self, refusal: str | None = None) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self._unsent.clear()
+        self._stop_waiting()
+        self._sock.close()
+        self._sockets._open.remove(self)
+        self._loop.call_soon(self.guarded, lambda: self._handler.lost(refusal))
 
     @property
     def unsent(self) -> int:
-        return 0 if self._transport is None else self._transport.get_write_buffer_size()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-        self._sockets._open[self] = self._sockets._loop.create_future()
-        if self._sockets._is_closed:
-            self.close()
-        elif self._handler is None:
-            self._handler = self._sockets._acceptor.accepted(self, self._host)
-            self.guarded(lambda: None)
-        else:
-            self.guarded(self._handler.opened, self)
-
-    def data_received(self, data: bytes) -> None:
-        assert self._handler is not None
-        self.guarded(self._handler.received, data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        if self._handler is not None:
-            self.guarded(self._handler.lost)
-        gone = self._sockets._open.pop(self)
-        gone.set_result(None)
+        return len(self._unsent)
 
     def guarded(self, callback: Callable[..., None], *args: object) -> None:
-        """Report exceptions of a handler. asyncio would swallow an `OSError`, which may come from the disk."""
+        """Call a handler. If it raises, close the connection and report the exception."""
         try:
             callback(*args)
             self._sockets.on_work()
         except Exception as error:
             self.close()
-            self._sockets._loop.call_exception_handler(
-                {"message": "connection callback failed", "exception": error, "protocol": self}
-            )
+            self._loop.call_exception_handler({"message": "connection callback failed", "exception": error})
+
+    def _continue_handshake(self) -> None:
+        self._stop_waiting()
+        try:
+            self._sock.do_handshake()
+            certificate = self._sock.getpeercert(binary_form=True)
+        except ssl.SSLWantReadError:
+            self._loop.add_reader(self._fd, self._continue_handshake)
+        except ssl.SSLWantWriteError:
+            self._loop.add_writer(self._fd, self._continue_handshake)
+        except OSError as error:
+            self.close(_describe_refusal(error))
+        else:
+            self._authenticate(certificate)
+
+    def _authenticate(self, certificate: bytes | None) -> None:
+        # A finished handshake is not enough: a client may have no certificate, and a member may just have been removed.
+        self.certificate, self.peer = certificate, self._sockets._tls.member_of(certificate)
+        if self.peer is None:
+            self.close(NOT_A_MEMBER)
+        else:
+            self._loop.add_reader(self._fd, self._receive)
+            self._send()
+
+    def _receive(self) -> None:
+        for _ in range(RECORDS_PER_READ):
+            try:
+                data = self._sock.read(RECORD_BYTES)
+            except ssl.SSLWantReadError:
+                return
+            except OSError as error:
+                self.close(_describe_refusal(error))
+                return
+            if data:
+                self.guarded(self._handler.received, data)
+            else:
+                self.close()
+            if self._is_closed or len(data) < RECORD_BYTES:
+                return
+
+    def _send(self) -> None:
+        try:
+            while self._unsent:
+                del self._unsent[: self._sock.write(self._unsent)]
+        except ssl.SSLWantWriteError:
+            self._loop.add_writer(self._fd, self._resume_sending)
+        except OSError:
+            self.close()
+
+    def _resume_sending(self) -> None:
+        self._loop.remove_writer(self._fd)
+        self._send()
+
+    def _stop_waiting(self) -> None:
+        self._loop.remove_reader(self._fd)
+        self._loop.remove_writer(self._fd)
+
+
+def _describe_refusal(error: OSError) -> str | None:
+    """Return why TLS has failed, or None if the connection has merely ended."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return NOT_A_MEMBER
+    reason = getattr(error, "reason", None)
+    if reason in (None, "UNEXPECTED_EOF_WHILE_READING"):
+        return None
+    if reason == "TLSV1_ALERT_UNKNOWN_CA":
+        return "it does not know this node as a member"
+    return f"TLS failed with {reason}: is it a node, and does it run the same version?"
 
 
 def _tune(sock: socket.socket) -> None:

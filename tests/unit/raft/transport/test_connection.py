@@ -18,7 +18,21 @@ from ariacluster_node.raft.transport.connection import MAX_BACKLOG_BYTES, Hello
 from ariacluster_node.raft.transport.connection_pool import CONGESTED_BYTES, MAX_UNAUTHENTICATED
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, Message, TimeoutNow
 from tests.support.malicious_peer import Bomb, Mallory
-from tests.support.raft.wire import PORT, A, B, C, Deaf, End, Lan, Node, check_one_link, framed, live, piece, two
+from tests.support.raft.wire import (
+    CLUSTER_ID,
+    PORT,
+    A,
+    B,
+    C,
+    Deaf,
+    End,
+    Lan,
+    Node,
+    check_one_link,
+    framed,
+    piece,
+    two,
+)
 
 
 @pytest.fixture
@@ -40,7 +54,7 @@ def test_pickle_closes_the_connection_and_runs_nothing(lan: Lan, tmp_path: Path,
         elif stage == "framed":
             mallory.send_raw(framed(bomb + bytes(48)))
         elif stage == "hello":
-            mallory.hello(bomb)
+            mallory.frame(bomb)
         elif stage == "frame":
             mallory.enter()
             mallory.frame(bomb)
@@ -61,7 +75,7 @@ def test_pickle_closes_the_connection_and_runs_nothing(lan: Lan, tmp_path: Path,
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
         b"\xff\xff\xff\xff",
         struct.pack(">I", 257),
-        struct.pack(">I", 15),
+        framed(b"\x82\xa7version\x01\xaacluster_id\xa1\xff"),
         struct.pack(">I", 0),
         framed(bytes(48)),
         framed(bytes(16)),
@@ -98,17 +112,17 @@ def test_oversized_frame_is_refused_by_its_header(lan: Lan) -> None:
     _, b = two(lan)
     mallory = Mallory(lan, b)
     mallory.enter()
-    mallory.send_raw(struct.pack(">I", MAX_FRAME_BYTES + 16))
+    mallory.send_raw(struct.pack(">I", MAX_FRAME_BYTES))
     assert not mallory.is_out
-    other = Mallory(lan, b)
-    other.enter("n")
-    other.send_raw(struct.pack(">I", MAX_FRAME_BYTES + 17))
+    other = Mallory(lan, b, "n", C)
+    other.enter()
+    other.send_raw(struct.pack(">I", MAX_FRAME_BYTES + 1))
     assert other.is_out
     assert b.links.connected == {"a", "m"}
 
 
 def test_buffer_holds_at_most_one_frame(lan: Lan) -> None:
-    """An unauthenticated peer can make the node buffer only a few bytes, a member only one frame."""
+    """A peer can make the node buffer only a few bytes before its hello, and one frame after it."""
     _, b = two(lan)
     outsider = Mallory(lan, b)
     outsider.send_raw(struct.pack(">I", 256) + bytes(200))
@@ -119,15 +133,15 @@ def test_buffer_holds_at_most_one_frame(lan: Lan) -> None:
     assert outsider.is_out and len(held._held) == 0
 
 
-def test_wrong_key_is_refused(lan: Lan) -> None:
-    a, b = lan.node("a", A), lan.node("b", B, secret=b"x" * 32)
+def test_node_of_another_cluster_is_refused(lan: Lan) -> None:
+    a, b = lan.node("a", A), lan.node("b", B, cluster_id="other")
     lan.introduce()
     with capture_logs() as logs:
         lan.pass_time(30)
     assert a.events == b.events == []
     assert lan.network.dialed > 20
     assert len(logs) == 4  # on each side, one inbound and one outbound
-    assert all("key" in line["reason"] for line in logs)
+    assert all("cluster" in line["reason"] for line in logs)
 
 
 def test_warning_is_logged_again_after_a_recovery(lan: Lan) -> None:
@@ -136,7 +150,7 @@ def test_warning_is_logged_again_after_a_recovery(lan: Lan) -> None:
     def complaints() -> int:
         with capture_logs() as logs:
             for _ in range(3):
-                Mallory(lan, b, b"x" * 32).hello(b"")
+                Mallory(lan, b).frame(b"")
         return len([line for line in logs if line["event"] == "peer rejected"])
 
     assert complaints() == 1
@@ -149,12 +163,10 @@ def test_warning_is_logged_again_after_a_recovery(lan: Lan) -> None:
     ("hello", "reason"),
     [
         ({"version": 2, "requested_by": "from the future"}, "version 2"),
-        ({"version": 1, "node": "b", "port": 1}, "id of this node"),
-        ({"version": 1, "node": "x" * 65, "port": 1}, "is invalid"),
-        ({"version": 1, "node": "", "port": 1}, "is invalid"),
-        ({"version": 1, "node": "x", "port": 65536}, "is invalid"),
-        ({"version": 1, "node": "x", "port": -1}, "is invalid"),
-        ({"version": 1, "node": 5, "port": 1}, "is invalid"),
+        ({"version": 1, "cluster_id": "", "port": 1}, "another cluster"),
+        ({"version": 1, "cluster_id": CLUSTER_ID, "port": 65536}, "is invalid"),
+        ({"version": 1, "cluster_id": CLUSTER_ID, "port": -1}, "is invalid"),
+        ({"version": 1, "cluster_id": 5, "port": 1}, "is invalid"),
         ({"version": 1}, "is invalid"),
         ([1, "x", 1], "is invalid"),
         (None, "is invalid"),
@@ -165,24 +177,12 @@ def test_invalid_hello_is_refused(lan: Lan, hello: object, reason: str) -> None:
     with capture_logs() as logs:
         for _ in range(3):
             mallory = Mallory(lan, b)
-            mallory.send_raw(
-                framed(mallory.handshake.write(msgspec.msgpack.encode(hello))) + framed(bytes(48))
-            )  # in one piece
+            mallory.send_raw(framed(msgspec.msgpack.encode(hello)) + framed(bytes(48)))  # in one piece
             assert mallory.is_out
             assert mallory.captured.captured == b""
     (line,) = logs
     assert reason in line["reason"]
     check_one_link(lan, a, b)
-
-
-def test_longest_id_is_accepted(lan: Lan) -> None:
-    name = "é" * 32
-    a, b = lan.node(name, A), lan.node("b", B)
-    lan.introduce()
-    lan.pass_time(1.1)
-    assert b.links.connected == {name} and a.links.connected == {"b"}
-    with pytest.raises(ValueError):
-        lan.node("x" * 65, C)
 
 
 def test_connection_to_self_is_dropped(lan: Lan) -> None:
@@ -229,7 +229,7 @@ def test_at_most_64_unauthenticated_connections(lan: Lan) -> None:
 def test_handshake_times_out_after_three_seconds_despite_traffic(lan: Lan) -> None:
     b = lan.node("b", B)
     mallory = Mallory(lan, b)
-    greeting = framed(mallory.handshake.write(msgspec.msgpack.encode(Hello(1, "m", 0))))
+    greeting = framed(msgspec.msgpack.encode(Hello(1, CLUSTER_ID, 0)))
     for number, _ in enumerate(lan.moments(2.9, step=0.1)):
         mallory.send_raw(greeting[number : number + 1])
     assert not mallory.is_out
@@ -237,7 +237,7 @@ def test_handshake_times_out_after_three_seconds_despite_traffic(lan: Lan) -> No
     assert mallory.is_out
 
 
-# -- replayed, modified and split streams --------------------------------------------------------------------------
+# -- split and incomplete streams ----------------------------------------------------------------------------------
 
 
 def recorded() -> tuple[list[bytes], list[bytes], list[Message]]:
@@ -256,10 +256,11 @@ def recorded() -> tuple[list[bytes], list[bytes], list[Message]]:
 
 
 def fresh(*, dialing: bool) -> tuple[Lan, Node, End]:
-    """Return a node with the seed of `recorded`, so that the recording is valid for it, and the remote end of its stream."""
+    """Return a node to play the recording to, and the remote end of its stream."""
     lan = Lan()
     a = lan.node("a", A)
     if dialing:
+        lan.network.names[B] = "b"
         lan.network.listeners[f"{B}:{PORT}"] = lambda stream, host: Deaf()
         a.links.set_address("b", f"{B}:{PORT}")
         a.links.want({"b"})
@@ -305,29 +306,7 @@ def test_stream_can_arrive_byte_by_byte() -> None:
     assert b.events == EVENTS_OF_B
 
 
-@pytest.mark.parametrize("from_a", [True, False])
-def test_modified_byte_ends_the_stream_there(from_a: bool) -> None:
-    """Flip one bit in each byte. Earlier messages are delivered, later ones are not."""
-    pieces = FROM_A if from_a else FROM_B
-    expected = EVENTS_OF_B if from_a else [("+", "b"), ("b", [TimeoutNow(9)])]
-    rng = random.Random(1)
-    whole = b"".join(pieces)
-    ends_at = [sum(map(len, pieces[: number + 1])) for number in range(len(pieces))]
-    for place in range(len(whole)):
-        changed = bytearray(whole)
-        changed[place] ^= 1 << rng.randrange(8)
-        lan, node, end = fresh(dialing=not from_a)
-        with capture_logs():
-            feed(lan, end, [bytes(changed)])
-            intact = sum(place >= stop for stop in ends_at) - (1 if from_a else 0)
-            before = expected[: max(intact, 0)]
-            assert [event for event in node.events if event[0] != "-"] == before, place
-            lan.pass_time(3.1)  # an increased length waits for bytes that never arrive
-            assert end.other.is_closed, place
-        node.check()
-
-
-@pytest.mark.parametrize("stop", [0, 3, 4, 60, len(FROM_A[0]), len(FROM_A[0]) + 3, len(FROM_A[0]) + 19])
+@pytest.mark.parametrize("stop", [0, 3, 4, 20, len(FROM_A[0]), len(FROM_A[0]) + 3])
 def test_stream_that_ends_before_the_first_frame_is_not_a_peer(stop: int) -> None:
     lan, b, end = fresh(dialing=False)
     feed(lan, end, [b"".join(FROM_A)[:stop]])
@@ -337,38 +316,13 @@ def test_stream_that_ends_before_the_first_frame_is_not_a_peer(stop: int) -> Non
     assert b.events == []
 
 
-def test_replayed_stream_is_not_a_peer(lan: Lan) -> None:
-    """The first replayed message is valid and gets a reply. The next one doesn't match the new handshake."""
-    _, b = two(lan)
-    before = dict(b.links.addresses)
-    mallory = Mallory(lan, b)
-    mallory.send_raw(FROM_A[0])
-    assert mallory.captured.captured != b""
-    assert b.events == [("+", "a")]
-    assert len(live(lan, lan.nodes[0], b)) == 1  # the real connection survives
-    with capture_logs():
-        mallory.send_raw(b"".join(FROM_A[1:]))
-    assert mallory.is_out
-    assert b.events == [("+", "a")] and b.links.addresses == before
-
-
-@pytest.mark.parametrize("order", [[0, 1, 3], [0, 1, 2, 2], [0, 1, 2, 4], [0, 2], [0, 0], [1], [0, 1, 1], [2, 0]])
-def test_reordered_frames_close_the_connection(order: list[int]) -> None:
-    lan, b, end = fresh(dialing=False)
-    with capture_logs():
-        feed(lan, end, [FROM_A[number] for number in order])
-    assert end.other.is_closed
-    intact = next(place for place, number in enumerate(order) if place != number)
-    assert [event for event in b.events if event[0] != "-"] == EVENTS_OF_B[: max(intact - 1, 0)]
-
-
 @settings(max_examples=200)
 @given(st.binary(max_size=400), st.integers(0, 4), st.booleans())
-def test_garbage_after_a_valid_start(noise: bytes, genuine: int, from_a: bool) -> None:
+def test_garbage_after_a_valid_start(garbage: bytes, genuine: int, from_a: bool) -> None:
     pieces = FROM_A if from_a else FROM_B
     lan, node, end = fresh(dialing=not from_a)
     with capture_logs():
-        feed(lan, end, [*pieces[:genuine], noise])
+        feed(lan, end, [*pieces[:genuine], garbage])
         lan.pass_time(3.1)
     allowed = EVENTS_OF_B if from_a else [("+", "b"), ("b", [TimeoutNow(9)])]
     seen = [event for event in node.events if event[0] != "-"]

@@ -1,14 +1,13 @@
 """Dialing, duplicate connections and callbacks, without sockets or a real clock."""
 
-import os
 import random
 from itertools import pairwise
 
 import pytest
 
-from ariacluster_node.raft.transport.connection_pool import LARGER_WAITS_S, PeerConnections
+from ariacluster_node.raft.transport.connection_pool import LARGER_WAITS_S
 from ariacluster_node.raft.transport.messages import MAX_FRAME_BYTES, TimeoutNow, encode
-from tests.support.raft.wire import PORT, A, B, C, Clock, End, Lan, Network, Node, check_one_link, live, piece, two
+from tests.support.raft.wire import PORT, A, B, C, Lan, Node, check_one_link, live, piece, two
 
 
 @pytest.fixture
@@ -157,6 +156,18 @@ def test_new_address_is_tried_at_once(lan: Lan) -> None:
     a.links.set_address("b", b.address)
     lan.settle()
     assert a.links.connected == {"b"}
+
+
+@pytest.mark.parametrize("name", ["a", "c"])
+def test_peer_is_dialed_at_once_after_the_backoff_is_reset(lan: Lan, name: str) -> None:
+    node = lan.node(name, A)
+    node.links.set_address("b", f"{B}:{PORT}")
+    node.links.want({"b"})
+    lan.pass_time(8)
+    lan.node("b", B)
+    node.links.reset_backoff()
+    lan.settle()
+    assert node.links.connected == {"b"}
 
 
 def test_new_address_cancels_the_dial_to_the_old_one(lan: Lan) -> None:
@@ -485,20 +496,3 @@ def test_close_closes_all_even_if_a_callback_raises(lan: Lan) -> None:
     with pytest.raises(LookupError):
         a.links.close()
     assert a.ends() == []
-
-
-def test_key_has_32_bytes() -> None:
-    network = Network()
-    links = PeerConnections(
-        "a",
-        secret=b"short",
-        port=0,
-        wire=network.wire(A),
-        clock=Clock(),
-        entropy=os.urandom,
-        on_connected=lambda peer: None,
-        on_disconnected=lambda peer: None,
-        on_messages=lambda peer, messages: None,
-    )
-    with pytest.raises(ValueError):
-        links.accepted(End(network, A, 0), A)
