@@ -1,7 +1,8 @@
 # A cluster of three nodes on this machine: `docker compose up -d`. The API is at http://localhost:8000, the web app at
 # http://localhost:8080. `docker compose exec node1 ariacluster status` shows the cluster.
 #
-# There is no password, so only this machine can reach it. To open it to a trusted network, remove 127.0.0.1 from the ports.
+# Only this machine can reach it. For other machines, remove 127.0.0.1 from the ports, and lock the cluster: set
+# ARIACLUSTER_PASSWORD and ARIACLUSTER_JOIN_SECRET in a file `.env` before the first start.
 # A real cluster has one node per machine: see docs/installation.md.
 
 x-node: &node
@@ -14,13 +15,18 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
+x-settings: &settings
+  ARIACLUSTER_CLUSTER: compose
+  ARIACLUSTER_PASSWORD: ${ARIACLUSTER_PASSWORD:-}
+  ARIACLUSTER_JOIN_SECRET: ${ARIACLUSTER_JOIN_SECRET:-}
+
 # The nodes join by name, because multicast may not work between containers. The first one creates the cluster.
 services:
   node1:
     <<: *node
     hostname: node1
     environment:
-      ARIACLUSTER_CLUSTER: compose
+      <<: *settings
     ports: ["127.0.0.1:8000:8000", "127.0.0.1:8080:8080"]
     volumes: ["node1-data:/data", "node1-downloads:/downloads"]
 
@@ -28,7 +34,7 @@ services:
     <<: *node
     hostname: node2
     environment:
-      ARIACLUSTER_CLUSTER: compose
+      <<: *settings
       ARIACLUSTER_JOIN: node1,node3
     volumes: ["node2-data:/data", "node2-downloads:/downloads"]
 
@@ -36,7 +42,7 @@ services:
     <<: *node
     hostname: node3
     environment:
-      ARIACLUSTER_CLUSTER: compose
+      <<: *settings
       ARIACLUSTER_JOIN: node1,node2
     volumes: ["node3-data:/data", "node3-downloads:/downloads"]
 

@@ -38,6 +38,11 @@ class Terminal:
         self._received, self._command = b"", command
         self.press(f"{command}\n")
 
+    def answer(self, text: str) -> None:
+        """Answer a question, and forget the output so far, so that `ends` doesn't answer it again."""
+        self._received = b""
+        self.press(f"{text}\n")
+
     async def shows(self, pattern: str) -> re.Match[str]:
         """Wait until the output matches. Fail if the command ends first."""
         with contextlib.suppress(TimeoutError):

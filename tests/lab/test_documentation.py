@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web
 
 from tests.support.documentation.commands import ROOT, commands_of
+from tests.support.locked import PASSWORD
 from tests.support.servers.certificates import own_certificate
 from tests.support.servers.torrent import make_torrent
 
@@ -48,6 +49,10 @@ ENDLESS = {
     r"events --since .*--follow": r"\w",
 }
 """Commands that run until Ctrl-C, and a text that they show."""
+
+NEW_PASSWORD = {"New password": PASSWORD, "Repeat it": PASSWORD}
+ANSWERS = {"ariacluster cluster lock": {r"\[y/N\]": "y"} | NEW_PASSWORD, "ariacluster cluster password": NEW_PASSWORD}
+"""Commands that ask several questions."""
 
 REFUSED = {
     r"node rm": "online",
@@ -153,6 +158,9 @@ async def run_example(terminal: Terminal, command: str) -> str:
     for placeholder, value in PLACEHOLDERS.items():
         command = command.replace(placeholder, value)
     terminal.enter(command)
+    for question, answer in ANSWERS.get(command, {}).items():
+        await terminal.shows(question)
+        terminal.answer(answer)
     if text := look_up(ENDLESS, command):
         await terminal.shows(text)
         return await terminal.interrupt()
@@ -239,7 +247,25 @@ async def test_examples_of_the_reference(home: Home) -> None:
         await run_example(elsewhere if re.match("ariacluster (up|ui)", command) else terminal, command)
 
 
+async def test_security_guide(home: Home) -> None:
+    await home.start_node(home.nas)
+    terminal, elsewhere = await home.terminal(home.nas), await home.terminal(home.pi)
+    for shell in (terminal, elsewhere):
+        await shell.run("source .venv/bin/activate")
+    await terminal.run(f"echo {PASSWORD} > password.txt")
+    own_certificate(home.pi.facts.files / "fullchain.pem", "example.org")
+    await elsewhere.run("mv fullchain.key privkey.pem")
+
+    for command in commands_of("docs/security.md"):
+        output = await run_example(elsewhere if command.startswith("ariacluster up") else terminal, command)
+        if "cluster invite" in command:
+            await run_example(elsewhere, re.findall(r"ariacluster up --join \S+", output)[0])
+        if "--tls-cert" in command:
+            assert "https://example.org:8080" in output and "https://example.org:8443" in output
+    assert (await home.nas.call("GET", "/tasks"))[0] == 401
+
+
 def test_every_page_with_commands_is_covered() -> None:
     pages = {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")}
-    covered = {*REFERENCE_PAGES, "docs/tutorial.md", "docs/installation.md", "docs/benchmarks.md"}
+    covered = {*REFERENCE_PAGES, "docs/tutorial.md", "docs/security.md", "docs/installation.md", "docs/benchmarks.md"}
     assert {page for page in pages if commands_of(page)} == covered
