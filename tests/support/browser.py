@@ -5,9 +5,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Literal
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.async_api import Browser, BrowserContext, Error, Page, ViewportSize, async_playwright, expect
+
+from tests.support import locked
 
 AXE = Path(__file__).parent.parent / "browser" / "axe" / "axe.min.js"
 
@@ -117,6 +120,8 @@ async def visiting(
     context.set_default_timeout(TIMEOUT_MS)
     context.set_default_navigation_timeout(LOAD_TIMEOUT_MS)
     try:
+        if locked.ENABLED and locked.token_for(urlsplit(url).port):
+            await context.request.post(f"{url}/login", form={"password": locked.PASSWORD}, max_redirects=0)
         yield Watched(await context.new_page(), url)
     finally:
         await context.close()

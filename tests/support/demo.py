@@ -15,10 +15,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import aiohttp
 
-from tests.support import ports, processes
+from tests.support import locked, ports, processes
 
 
 class Show(NamedTuple):
@@ -52,10 +53,13 @@ async def webapp(work: Path, *nodes: str, port: int = 0) -> AsyncIterator[tuple[
     """Run only the web app, with the first of these nodes that answers. Returns when it has the state of the cluster."""
     port = port or ports.free_port()
     url = f"http://127.0.0.1:{port}"
+    token = locked.token_for(urlsplit(nodes[0]).port) if locked.ENABLED else ""
+    locked.tokens[port] = lambda: token
     app = await processes.start(
         [sys.executable, "-m", "tests.support.demo", "--app", *nodes, "--port", str(port), "--storage", str(work)],
         work,
         name="app",
+        env={"ARIACLUSTER_TOKEN": token} if token else None,
     )
     try:
 

@@ -25,6 +25,12 @@ def token_for(port: int | None) -> str:
     return tokens[port]() if port in tokens else ""
 
 
+def with_token(port: int, request: bytes) -> bytes:
+    """Return the bytes of a request to this port, with a token if the tests run locked."""
+    header = f"\r\nAuthorization: Bearer {token_for(port)}\r\n".encode()
+    return request.replace(b"\r\n", header, 1) if ENABLED else request
+
+
 @contextmanager
 def logged_in() -> Iterator[None]:
     """Add a token to the requests of all aiohttp sessions that are created in the block, unless they have a credential."""

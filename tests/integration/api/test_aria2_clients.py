@@ -32,7 +32,9 @@ async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: 
     async with serving() as web, nodes.cluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         one, two = ([node for node in cluster.nodes if node is not leader])[:2]
-        api, other = (aria2p.API(aria2p.Client("http://127.0.0.1", node.port)) for node in (one, two))
+        api, other = (
+            aria2p.API(aria2p.Client("http://127.0.0.1", node.port, node.cluster_token)) for node in (one, two)
+        )
         events: list[tuple[str, str]] = []
         listener = threading.Thread(
             target=other.listen_to_notifications,
@@ -72,7 +74,16 @@ async def test_aria2p_controls_the_cluster_while_the_leader_is_killed(tmp_path: 
             other.stop_listening()
             await asyncio.to_thread(listener.join)
         assert len(events) == len(set(events)), "each event once"
-        command = [sys.executable, "-m", "aria2p", "-p", str(one.port), "add", web.url("/bytes/7/cli.bin")]
+        command = [
+            sys.executable,
+            "-m",
+            "aria2p",
+            "-p",
+            str(one.port),
+            f"--secret={one.cluster_token}",
+            "add",
+            web.url("/bytes/7/cli.bin"),
+        ]
         async with processes.running(command, tmp_path / "logs", name="aria2p") as program:
             assert await program.wait(timeout=30) == 0
         # aria2p lists each state with a call of its own, so it would see a download twice that ends between them.
@@ -111,7 +122,7 @@ async def test_sonarr_adds_finds_and_removes_its_downloads(tmp_path: Path) -> No
         swarm = await stack.enter_async_context(torrent.swarm(content, tmp_path / "swarm"))
         server = stack.enter_context(xmlrpc.client.ServerProxy(f"http://{cluster.nodes[0].address}/rpc"))
         aria2: Any = server.aria2
-        token = "token:"
+        token = f"token:{cluster.nodes[0].cluster_token}"
 
         def test_connection() -> None:
             version = tuple(map(int, aria2.getVersion(token)["version"].split(".")))
@@ -156,7 +167,7 @@ async def test_torrent_is_downloaded_from_the_web_seeds_of_the_call(tmp_path: Pa
     document = tmp_path / "film.torrent"
     document.write_bytes(torrent.make_torrent(content, "http://127.0.0.1:9/announce").data)
     async with serving() as web, nodes.cluster(tmp_path, 1) as cluster:
-        api = aria2p.API(aria2p.Client("http://127.0.0.1", cluster.nodes[0].port))
+        api = aria2p.API(aria2p.Client("http://127.0.0.1", cluster.nodes[0].port, cluster.nodes[0].cluster_token))
         added = await asyncio.to_thread(api.add_torrent, document, [web.put("/film.mkv", content.read_bytes())])
         [task] = await cluster.finished([added.gid], timeout=30)
         assert cluster.path(task).read_bytes() == content.read_bytes()

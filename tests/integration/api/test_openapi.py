@@ -35,6 +35,7 @@ async def test_responses_match_the_openapi_description(tmp_path: Path) -> None:
                 "--phases", "examples,coverage,fuzzing", "--checks", CHECKS, "--mode", "all", "--continue-on-failure",
                 "--exclude-path", ENDLESS, *(word for path in LAST for word in ("--exclude-path", path)),
                 "--suppress-health-check", "all", "--warnings", "off", "--no-color", "--request-timeout", "10",
+                *(["--header", f"Authorization: Bearer {node.token}"] if node.cluster_token else []),
             ],
             tmp_path, name="tester", cwd=tmp_path,
         )  # fmt: skip

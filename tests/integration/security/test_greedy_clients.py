@@ -24,7 +24,7 @@ from ariacluster_ui.quotas import CONNECTIONS
 from tests.integration.downloads.test_files import fetch
 from tests.integration.security.test_attacks import admitted
 from tests.integration.security.test_odd_input import UPGRADE
-from tests.support import nodes
+from tests.support import locked, nodes
 from tests.support.demo import webapp
 from tests.support.processes import until
 from tests.support.servers import origin
@@ -57,7 +57,7 @@ class Host(contextlib.ExitStack):
     async def send(self, port: int, text: str = "") -> asyncio.StreamReader:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
         self.callback(writer.close)
-        writer.write(text.encode())
+        writer.write(locked.with_token(port, text.encode()))
         return reader
 
     async def ask(self, port: int, path: str, headers: str = "", method: str = "GET") -> int:
@@ -71,7 +71,7 @@ class Host(contextlib.ExitStack):
         """Send a request and, once it is answered, more data. Some of it may still be in the kernel's buffers afterwards."""
         reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
         self.callback(lambda: writer.transport.abort())
-        writer.write(head.encode())
+        writer.write(locked.with_token(port, head.encode()))
         await reader.readuntil(b"\r\n\r\n")
         with contextlib.suppress(ConnectionError):
             writer.write(data)

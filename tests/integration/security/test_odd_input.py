@@ -22,7 +22,7 @@ from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui import assets
 from tests.integration.downloads.test_files import fetch
 from tests.integration.security.test_attacks import admitted
-from tests.support import nodes
+from tests.support import locked, nodes
 from tests.support.cli import ariacluster
 from tests.support.demo import webapp
 from tests.support.servers import origin, torrent
@@ -157,7 +157,7 @@ async def internal_errors(port: int, requests: list[Request], **common: bytes) -
             ]
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             with contextlib.closing(writer):
-                writer.write(b"\r\n".join([*lines, b"", body]))
+                writer.write(locked.with_token(port, b"\r\n".join([*lines, b"", body])))
                 if (await reader.readline())[9:12] in (b"500", b""):
                     failed.append(f"{method} {target[:90]} {str(odd)[:60]}")
 

@@ -73,7 +73,7 @@ async def test_others_are_refused_with_advice_that_works(cluster: Cluster) -> No
         link = server.url("/bytes/1000/advice")
         _, task = await node.post("/tasks", {"url": link}, **{routes.OWNER_TOKEN: "0" * 64})
         elsewhere = await add(node, "--node", cluster.nodes[1].name, server.url("/bytes/1000/elsewhere"))
-        async with NodeClient(f"http://{node.address}") as web_app:
+        async with NodeClient(f"http://{node.address}", token=node.token) as web_app:
             relayed = await web_app.submit(TaskCreate(url=server.url("/bytes/1000/relayed")))
         await assert_refused(cluster, [task["id"], relayed.id, *elsewhere])
         assert not server.seen
