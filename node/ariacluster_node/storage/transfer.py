@@ -9,9 +9,10 @@ import hashlib
 import os
 from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 
 import structlog
 from msgspec.structs import replace
@@ -63,6 +64,13 @@ def block_digests(descriptor: int, size: int, first: int, count: int) -> bytes:
             start += len(data)
         digests += hashed.digest()
     return bytes(digests)
+
+
+class _Damage(NamedTuple):
+    """The number of a file, and the offset of its block that differs."""
+
+    number: int
+    offset: int
 
 
 class _Arriving:
@@ -183,6 +191,7 @@ class Transfer:
     async def _fetch(self, is_complete: bool, slot: AsyncExitStack) -> None:
         pieces = ((number, *piece) for number, file in self._files.items() for piece in file.missing())
         flight: deque[tuple[int, int, asyncio.Task[bytes]]] = deque()
+        check: asyncio.Task[_Damage | None] | None = None
         try:
             while True:
                 for number, offset, length in islice(pieces, PIECES_IN_FLIGHT - len(flight)):
@@ -197,13 +206,20 @@ class Transfer:
                 self._files[number].length = offset + len(data)
                 async with self._written:
                     self._written.notify_all()
-                await self._hash(number, is_complete)
+                if offset % BLOCK_BYTES + len(data) >= BLOCK_BYTES or not self._files[number].missing_bytes:
+                    # One block is checked while the next one arrives. Otherwise the link would be idle meanwhile.
+                    if check:
+                        await self._reject(await check)
+                    check = asyncio.create_task(self._check(number, is_complete))
+            if check:
+                await self._reject(await check)
         finally:
-            for *_, reading in flight:
-                reading.cancel()
-            await asyncio.gather(*(reading for *_, reading in flight), return_exceptions=True)
+            tasks = [task for task in (check, *(reading for *_, reading in flight)) if task]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
         for number in self._files:
-            await self._hash(number, is_complete)
+            await self._reject(await self._check(number, is_complete))
 
     async def _read(self, number: int, offset: int, length: int) -> bytes:
         parts = []
@@ -217,8 +233,9 @@ class Transfer:
             self._received.append((asyncio.get_running_loop().time(), len(data)))
         return b"".join(parts)
 
-    async def _hash(self, number: int, is_complete: bool) -> None:
-        """Hash the blocks that are whole, while they are still in the page cache. Compare them if the source is complete."""
+    async def _check(self, number: int, is_complete: bool) -> _Damage | None:
+        """Hash the blocks that are whole, while they are still in the page cache. Compare them if the source is complete,
+        and return the first that differs."""
         file = self._files[number]
         end = file.file.size if is_complete and not file.missing_bytes else file.length
         while (block := file.next_block()) is not None and min(file.file.size, (block + 1) * BLOCK_BYTES) <= end:
@@ -228,12 +245,19 @@ class Transfer:
             if not 0 <= (at := (block - file.theirs[0]) * DIGEST_BYTES) < len(file.theirs[1]):
                 file.theirs, at = (block, await self._source.digests(number, block)), 0
             if file.theirs[1][at : at + DIGEST_BYTES] != ours:
-                log.warning("block differs", file=file.file.path, offset=block * BLOCK_BYTES)
-                file.length = min(file.length, block * BLOCK_BYTES)
-                del file.digests[file.compared :]
-                await self._incoming.truncate(number, file.length)
-                raise Mismatch("file_error.damaged", name=file.file.path)
+                return _Damage(number, block * BLOCK_BYTES)
             file.compared += 1
+        return None
+
+    async def _reject(self, damage: _Damage | None) -> None:
+        """If there is damage, cut the file off before it and raise `Mismatch`. No write may be under way."""
+        if damage is not None:
+            file = self._files[damage.number]
+            log.warning("block differs", file=file.file.path, offset=damage.offset)
+            file.length = min(file.length, damage.offset)
+            del file.digests[file.compared :]
+            await self._incoming.truncate(damage.number, file.length)
+            raise Mismatch("file_error.damaged", name=file.file.path)
 
 
 def check_lengths(listing: Listing) -> None:
@@ -284,7 +308,15 @@ class IncomingFiles:
         return await in_thread("storage.cannot_read", _read_file, self._folder, str(number), offset, length)
 
     async def digest(self, number: int, size: int, block: int) -> bytes:
-        return await in_thread("storage.cannot_read", _hash_block, self._folder, str(number), size, block)
+        def work() -> bytes:
+            with open(open_regular(self._folder, str(number)), "rb", buffering=0) as file:
+                digest = block_digests(file.fileno(), size, block, 1)
+                # This makes Linux start writing the block, so that `finish` doesn't have to wait for the whole file.
+                with suppress(OSError, AttributeError):  # macOS lacks the function
+                    os.posix_fadvise(file.fileno(), block * BLOCK_BYTES, BLOCK_BYTES, os.POSIX_FADV_DONTNEED)
+            return digest
+
+        return await in_thread("storage.cannot_read", work)
 
     async def truncate(self, number: int, length: int) -> None:
         await in_thread("storage.cannot_write", os.truncate, self._folder / str(number), length)
