@@ -53,7 +53,7 @@ XML_RPC = "/rpc"
 
 PEER_JOIN = "/peers/join"
 PEER_NODES = "/peers/nodes"
-PEER_PROOF = "/peers/proof/{nonce}"
+PEER_LOCATION = "/peers/location"
 PEER_REPORTS = "/peers/reports"
 PEER_LISTING = "/peers/files/{id}"
 PEER_DATA = "/peers/files/{id}/{index}"
@@ -103,9 +103,6 @@ others sends the same token as `Authorization: Bearer`, which doesn't permit lin
 OUTGOING = "X-AriaCluster-Outgoing"
 """Marks a request that a node sends for a download or a notification, if it could pass for that of a user. Somebody else
 chooses its target, so nodes let it only read."""
-
-PEER_KEY = "X-AriaCluster-Peer"
-"""`peer_token`: authenticates a member."""
 
 PROBLEM_CODE = "X-AriaCluster-Code"
 """Error code of a refused WebSocket, whose response body clients cannot read."""

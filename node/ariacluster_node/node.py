@@ -71,6 +71,7 @@ class Node:
         self._clock = ClusterClock(SystemClock())
         self._failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Set to the reason when Raft fails."""
+        self._cluster_key: bytes | None = None
         self._prints_events = False
         self._said_standalone = False
 
@@ -211,7 +212,7 @@ class Node:
             partial(_neighbors, settings.cluster),
             partial(local_nodes.is_marked, settings.cluster),
         )
-        self._peer_client = HttpPeerClient(self._peer_addresses)
+        self._peer_client = HttpPeerClient(self._peer_tls, self._peer_addresses)
         await self._peer_client.start()
         self._cleanup.push_async_callback(self._peer_client.stop)
 
@@ -267,7 +268,7 @@ class Node:
             discovery=discovery if settings.mdns else None,
             origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
-            cluster_key=lambda: self._peer_client.key,
+            cluster_key=lambda: self._cluster_key,
             create_machine=LocalMachine,
             current_address=find_address if settings.bind in ANY_ADDRESS else None,
             current_kind=self._detect_kind if settings.machine == "auto" else None,
@@ -282,7 +283,7 @@ class Node:
         if self._saved_membership is not None:
             # A member accepts downloads from its first moment. They wait until it has a leader or is standalone.
             self._wiring.replica.fallback = self._wiring.standalone
-            self._peer_client.key = bytes.fromhex(self._saved_membership.key)
+            self._cluster_key = bytes.fromhex(self._saved_membership.key)
         logs.name_nodes(lambda node: self._wiring.replica.state.name_of(node))
         if terminal_messages.is_used(settings):
             self._wiring.replica.watch(self._print_standalone)
@@ -392,7 +393,7 @@ class Node:
             self._open_consensus_socket()
         membership = self._wiring.local_node.membership
         assert membership is not None
-        self._peer_client.key = bytes.fromhex(membership.key)
+        self._cluster_key = bytes.fromhex(membership.key)
         return PySyncObjConsensus(
             self._wiring.replica,
             me=self._node_id,

@@ -10,21 +10,18 @@ from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
-from aiohttp import web
 
-from ariacluster.domain.errors import AriaClusterError, Forbidden, NoLeader, PayloadTooLarge, Unavailable
-from ariacluster.protocol.routes import PEER_KEY, PEER_REPORTS
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, PayloadTooLarge, Unavailable
+from ariacluster.protocol.routes import PEER_REPORTS
 from ariacluster_node.api import peers as peers_module
 from ariacluster_node.cluster import peer_client as peer_client_module
 from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
-from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode, peer_token
+from ariacluster_node.cluster.peer_messages import MAX_REPORT, Overview, ReportFrame, encode
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import Progress, StatusReport
 from ariacluster_node.worker.heartbeats import LeaderStream
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, turns, until
-from tests.support.servers import serving
-
-KEY = bytes.fromhex(WELCOME.key)
+from tests.support.fakes.site import FakeSite, SiteNode, turns, until
+from tests.support.peer_http import client_context, peer_client, served, session_as
 
 
 class Way:
@@ -35,12 +32,8 @@ class Way:
         self.a, self.b = site.nodes["a"], site.nodes["b"]
         self.api_addresses: dict[str, str] = {}
         self.link: PeerClient = site.peers
-        self.set_key: Callable[[bytes], None]
+        self.link_of_a: PeerClient = site.peers
         self.cut: Callable[[str], Awaitable[None]]
-
-
-def served(node: SiteNode) -> contextlib.AbstractAsyncContextManager[web.AppRunner]:
-    return serving.served(node.create_app(), handler_cancellation=True, shutdown_timeout=0.2)
 
 
 @pytest.fixture(params=["fake", "websocket"])
@@ -51,30 +44,25 @@ async def way(request: pytest.FixtureRequest) -> AsyncIterator[Way]:
     if request.param == "fake":
         way.api_addresses = {name: node.api_address for name, node in site.nodes.items()}
 
-        def know(key: bytes) -> None:
-            site.peers.key = key
-
         async def lose(name: str) -> None:
             site.peers.disconnect(way.api_addresses[name])
 
-        way.set_key, way.cut = know, lose
+        way.cut = lose
         yield way
         return
     async with contextlib.AsyncExitStack() as stack:
-        runners = {name: await stack.enter_async_context(served(node)) for name, node in site.nodes.items()}
-        way.api_addresses = {name: f"127.0.0.1:{serving.port_of(runner)}" for name, runner in runners.items()}
-        way.link = peers = HttpPeerClient()
-        await peers.start()
-        stack.push_async_callback(peers.stop)
-        peers.key = KEY
-
-        def know_it(key: bytes) -> None:
-            peers.key = key
+        servers = {
+            name: await stack.enter_async_context(served(node.create_app(), node.adapters.peer_tls))
+            for name, node in site.nodes.items()
+        }
+        way.api_addresses = {name: server.address for name, server in servers.items()}
+        way.link = await stack.enter_async_context(peer_client(way.b.adapters.peer_tls))
+        way.link_of_a = await stack.enter_async_context(peer_client(way.a.adapters.peer_tls))
 
         async def kill(name: str) -> None:
-            await runners[name].cleanup()
+            servers[name].disconnect()
 
-        way.set_key, way.cut = know_it, kill
+        way.cut = kill
         yield way
 
 
@@ -126,7 +114,7 @@ async def test_stream_ends_with_leadership(way: Way) -> None:
         way.site.consensus.lead(way.b.me.id)
         with pytest.raises(NoLeader):
             await asyncio.wait_for(coming, 5)
-        async with way.link.report_stream(way.api_addresses["b"]) as other:
+        async with way.link_of_a.report_stream(way.api_addresses["b"]) as other:
             await other.send(report_of(way.a))
             await until(lambda: way.b.node_status.view(way.a.me.id).online)
 
@@ -166,14 +154,6 @@ async def test_unreachable_address_fails(way: Way) -> None:
             pytest.fail("it must not open")
 
 
-async def test_wrong_key_is_refused(way: Way) -> None:
-    way.set_key(b"\x01" * 32)
-    with pytest.raises(Forbidden):
-        async with way.link.report_stream(way.api_addresses["a"]):
-            pytest.fail("it must not open")
-    assert not way.a.heartbeats._follower_streams
-
-
 async def test_oversized_report_is_not_sent(way: Way) -> None:
     async with way.link.report_stream(way.api_addresses["a"]) as stream:
         with pytest.raises(PayloadTooLarge):
@@ -193,18 +173,25 @@ async def test_report_on_another_node_ends_the_stream(way: Way) -> None:
 # -- WebSocket only ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("way", ["websocket"], indirect=True)
+async def test_report_counts_only_for_the_owner_of_the_certificate(way: Way) -> None:
+    async with way.link_of_a.report_stream(way.api_addresses["a"]) as stream:
+        await stream.send(report_of(way.b, watching=True))
+        with pytest.raises(InvalidInput):
+            await asyncio.wait_for(stream.receive(), 5)
+    assert cpu(way.a, way.b)() is None
+
+
 @pytest.fixture
 async def leader() -> AsyncIterator[tuple[SiteNode, str]]:
-    site = FakeSite()
-    [node] = await site.up("a")
-    async with served(node) as runner:
-        yield node, f"http://127.0.0.1:{serving.port_of(runner)}{PEER_REPORTS}"
+    node, _ = await FakeSite().up("ab")
+    async with served(node.create_app(), node.adapters.peer_tls) as server:
+        yield node, f"https://{server.address}{PEER_REPORTS}"
 
 
 @pytest.fixture
 async def session(leader: tuple[SiteNode, str]) -> AsyncIterator[aiohttp.ClientSession]:
-    token = peer_token(KEY, urlsplit(leader[1]).netloc)
-    async with aiohttp.ClientSession(headers={PEER_KEY: token}) as session:
+    async with session_as(leader[0].me.id, urlsplit(leader[1]).netloc) as session:
         yield session
 
 
@@ -237,41 +224,16 @@ async def test_invalid_report_only_closes_its_stream(
         await until(lambda: cpu(node, node)() == 8.0)
 
 
-async def test_key_is_checked_before_the_upgrade(leader: tuple[SiteNode, str]) -> None:
+async def test_certificate_is_checked_before_the_upgrade(leader: tuple[SiteNode, str]) -> None:
     node, url = leader
-    async with aiohttp.ClientSession() as outsider, outsider.get(url) as answer:
-        assert (answer.status, (await answer.json(content_type=None))["code"]) == (403, "forbidden")
-        for key in ("", "0" * 64, "ü"):
+    async with aiohttp.ClientSession() as outsider:
+        for target in (url, url.replace("https:", "http:")):
             with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
-                await outsider.ws_connect(url, headers={PEER_KEY: key})
+                await outsider.ws_connect(target, ssl=client_context())
             assert refused.value.status == 403
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await outsider.ws_connect(url, ssl=client_context("stranger"))
     assert not node.heartbeats._follower_streams
-
-
-async def test_token_sent_to_an_outsider_cannot_be_reused(leader: tuple[SiteNode, str]) -> None:
-    """An attacker can make a node send a request to any address."""
-    received: list[str] = []
-
-    async def listen(request: web.Request) -> web.Response:
-        received.append(request.headers[PEER_KEY])
-        return web.Response(status=404)
-
-    stranger = web.Application()
-    stranger.router.add_route("*", "/{path:.*}", listen)
-    client = HttpPeerClient()
-    client.key = KEY
-    await client.start()
-    try:
-        async with serving.served(stranger) as runner:
-            with pytest.raises(AriaClusterError):
-                await client.fetch_live(f"127.0.0.1:{serving.port_of(runner)}", "a" * 16)
-        async with (
-            aiohttp.ClientSession() as session,
-            session.get(leader[1], headers={PEER_KEY: received[0]}) as answer,
-        ):
-            assert answer.status == 403
-    finally:
-        await client.stop()
 
 
 async def test_plain_http_request_is_refused(leader: tuple[SiteNode, str], session: aiohttp.ClientSession) -> None:
@@ -295,7 +257,7 @@ async def test_slow_reader_still_reports_and_gets_fewer_overviews(
         return overview
 
     monkeypatch.setattr(LeaderStream, "next", count)
-    async with session.ws_connect(url, max_msg_size=0) as slow:
+    async with session.ws_connect(url, max_msg_size=0, ssl=client_context("b" * 8)) as slow:
         transport: Any = slow._response.connection.transport if slow._response.connection else None
         transport.pause_reading()
         for number in range(1, 51):
@@ -325,9 +287,8 @@ async def test_unresponsive_leader_is_detected(leader: tuple[SiteNode, str], mon
         finally:
             writer.close()
 
-    server = await asyncio.start_server(swallow, "127.0.0.1", 0)
-    peers = HttpPeerClient()
-    peers.key = KEY
+    server = await asyncio.start_server(swallow, "127.0.0.1", 0, ssl=leader[0].adapters.peer_tls.server_context)
+    peers = HttpPeerClient(leader[0].adapters.peer_tls)
     await peers.start()
     try:
         async with peers.report_stream(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as stream:
@@ -361,11 +322,10 @@ async def test_invalid_overview_closes_the_stream(
         return Overview(nodes="seven")  # type: ignore[arg-type]
 
     monkeypatch.setattr(LeaderStream, "next", odd)
-    peers = HttpPeerClient()
-    peers.key = KEY
+    peers = HttpPeerClient(leader[0].adapters.peer_tls)
     await peers.start()
     try:
-        async with peers.report_stream(url.removeprefix("http://").removesuffix(PEER_REPORTS)) as stream:
+        async with peers.report_stream(urlsplit(url).netloc) as stream:
             with pytest.raises(Unavailable):
                 await asyncio.wait_for(stream.receive(), 5)
     finally:

@@ -5,10 +5,9 @@ from aiohttp import web
 
 from ariacluster.domain.errors import Unavailable
 from ariacluster.domain.member import parse_address
-from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.system.node_info import NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
-from tests.support.servers import serving
+from tests.support.peer_http import peer_client, served, trusting
 
 OWN = NodeInfo(node_id="a", node_name="a", cluster_name="c", address="198.51.100.1", port=8000)
 
@@ -42,16 +41,14 @@ async def test_requests_follow_no_redirect_and_keep_their_path() -> None:
         seen.append(request.path)
         return web.Response(status=307, headers={"Location": "/admin"})
 
-    application, client = web.Application(), HttpPeerClient()
+    application, peer_tls = web.Application(), trusting("a")
     application.router.add_route("*", "/{path:.*}", redirect)
-    await client.start()
-    async with serving.served(application) as runner:
-        address = f"127.0.0.1:{serving.port_of(runner)}"
+    async with served(application, peer_tls) as server, peer_client(peer_tls) as client:
+        address = server.address
         for request in (client.report_stream(address), client.request_file(address, "GET", "/file", {})):
             with pytest.raises(Unavailable):
                 await request.__aenter__()
         for call in (client.exchange_nodes(address, OWN), client.fetch_live(address, "../admin#")):
             with pytest.raises(Unavailable):
                 await call
-    await client.stop()
     assert len(seen) == 3 and "/admin" not in seen

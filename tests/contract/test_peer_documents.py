@@ -2,16 +2,15 @@
 
 import hashlib
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 
 import pytest
 from aiohttp import web
 
-from ariacluster.domain.errors import Forbidden, InvalidInput, NotFound, PayloadTooLarge, Unavailable
+from ariacluster.domain.errors import InvalidInput, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster_node.cluster.peer_client import HttpPeerClient, PeerClient
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode
-from tests.support.servers.serving import port_of, served
+from ariacluster_node.cluster.peer_client import PeerClient
+from tests.support.fakes.site import FakeSite, SiteNode
+from tests.support.peer_http import peer_client, served, trusting
 
 DATA = b"a document"
 LARGEST = bytes(MAX_DOCUMENT)
@@ -33,17 +32,9 @@ async def connection(request: pytest.FixtureRequest) -> AsyncIterator[Connection
     if request.param == "fake":
         yield Connection(site.peers, node, node.api_address)
         return
-    async with AsyncExitStack() as stack:
-        runner = await stack.enter_async_context(served(node.create_app()))
-        peers = HttpPeerClient()
-        peers.key = bytes.fromhex(WELCOME.key)
-        await peers.start()
-        stack.push_async_callback(peers.stop)
-        yield Connection(peers, node, address_of(runner))
-
-
-def address_of(runner: web.AppRunner) -> str:
-    return f"127.0.0.1:{port_of(runner)}"
+    peer_tls = node.adapters.peer_tls
+    async with served(node.create_app(), peer_tls) as server, peer_client(peer_tls) as peers:
+        yield Connection(peers, node, server.address)
 
 
 def digest(data: bytes) -> str:
@@ -71,14 +62,13 @@ async def test_silent_node_raises_unavailable(connection: Connection) -> None:
 
 
 @pytest.mark.parametrize("connection", ["http"], indirect=True)
-@pytest.mark.parametrize("key", [None, b"another"])
-async def test_client_without_the_cluster_key_is_refused(connection: Connection, key: bytes | None) -> None:
-    assert isinstance(connection.peers, HttpPeerClient)
-    connection.peers.key = key
-    with pytest.raises(Forbidden):
-        await connection.peers.send_document(connection.api_address, digest(DATA), DATA)
-    with pytest.raises(Forbidden):
-        await connection.peers.fetch_document(connection.api_address, digest(DATA))
+async def test_client_that_is_no_member_is_refused(connection: Connection) -> None:
+    await connection.peers.send_document(connection.api_address, digest(DATA), DATA)
+    async with peer_client(trusting("stranger", connection.node.me.id)) as stranger:
+        with pytest.raises(Unavailable):
+            await stranger.send_document(connection.api_address, digest(DATA), DATA)
+        with pytest.raises(Unavailable):
+            await stranger.fetch_document(connection.api_address, digest(DATA))
 
 
 @pytest.mark.parametrize("connection", ["http"], indirect=True)
@@ -92,6 +82,6 @@ async def test_document_above_the_limit_is_neither_taken_nor_fetched(connection:
 
     app = web.Application()
     app.router.add_get("/{tail:.*}", send_larger)
-    async with served(app) as runner:
+    async with served(app, connection.node.adapters.peer_tls) as server:
         with pytest.raises(Unavailable, match="larger than 15,728,640 bytes"):
-            await connection.peers.fetch_document(address_of(runner), digest(larger))
+            await connection.peers.fetch_document(server.address, digest(larger))

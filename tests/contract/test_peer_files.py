@@ -3,16 +3,15 @@
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
 
-import aiohttp
 import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import Conflict, Forbidden, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.protocol import routes
-from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, HttpPeerClient, PeerClient
-from ariacluster_node.cluster.peer_messages import peer_token
+from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.peer_transfers import PeerSource, TransferServer
 from ariacluster_node.state.commands import Assign, Move, Start, Submit
 from ariacluster_node.storage.interface import Listing
@@ -20,11 +19,10 @@ from ariacluster_node.storage.transfer import PIECE_BYTES, Transfer
 from ariacluster_node.worker.handoff import HandoffSource
 from tests.support.control_file import control_file
 from tests.support.fakes.download_storage import MemoryIncoming
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite
-from tests.support.servers.serving import port_of, served
+from tests.support.fakes.site import SPEC, FakeSite
+from tests.support.peer_http import peer_client, served, session_as, trusting
 
 A, B = "a" * 16, "b" * 16
-KEY = bytes.fromhex(WELCOME.key)
 DATA = bytes(n % 251 for n in range(300_000))
 CONTROL = control_file(len(DATA) * 2, piece=1 << 14, have=tuple(range(18)))
 
@@ -86,12 +84,10 @@ async def peer(request: pytest.FixtureRequest) -> AsyncIterator[Peer]:
     if request.param == "fake":
         yield peer
         return
-    async with served(source.create_app(), handler_cancellation=True) as runner:
-        peer.client = client = HttpPeerClient()
-        peer.address, peer.stop, client.key = f"127.0.0.1:{port_of(runner)}", runner.cleanup, KEY
-        await client.start()
+    async with AsyncExitStack() as stack, peer_client(target.adapters.peer_tls) as peer.client:
+        server = await stack.enter_async_context(served(source.create_app(), source.adapters.peer_tls))
+        peer.address, peer.stop = server.address, stack.aclose
         yield peer
-        await client.stop()
 
 
 async def test_partial_download_arrives_with_every_byte(peer: Peer) -> None:
@@ -151,18 +147,16 @@ async def test_range_outside_of_the_files_is_refused(peer: Peer) -> None:
 
 
 @pytest.mark.parametrize("peer", ["http"], indirect=True)
-async def test_client_without_the_cluster_key_is_refused(peer: Peer) -> None:
-    assert isinstance(peer.client, HttpPeerClient)
-    for key in (None, b"another"):
-        peer.client.key = key
-        await peer.all_raise(Forbidden)
+async def test_client_that_is_no_member_is_refused(peer: Peer) -> None:
+    async with peer_client(trusting("stranger", peer.node.me.id)) as peer.client:
+        await peer.all_raise(Unavailable)
 
 
 @pytest.mark.parametrize("peer", ["http"], indirect=True)
 async def test_invalid_query_is_a_bad_request(peer: Peer) -> None:
-    url = f"http://{peer.address}{routes.PEER_DATA.format(id=A, index=1)}"
+    url = routes.PEER_DATA.format(id=A, index=1)
     good = {"kind": "partial", "version": "2", "offset": "0", "length": "1"}
-    async with aiohttp.ClientSession(headers={routes.PEER_KEY: peer_token(KEY, peer.address)}) as session:
+    async with session_as(peer.node.me.id, peer.address) as session:
         for bad in ({}, {"kind": "x"}, {"offset": "-2"}, {"offset": "²"}, {"offset": "9" * 30}, {"length": ""}):
             async with session.get(url, params=good | bad) as response:
                 assert response.status == (400 if bad else 200), bad
@@ -178,6 +172,7 @@ async def test_unreadable_or_truncated_answer_is_unavailable_at_once(peer: Peer,
 
     app = web.Application()
     app.router.add_get("/{tail:.*}", nonsense)
-    async with served(app) as runner, asyncio.timeout(20):  # shorter than the client's own timeout
-        peer.address = f"127.0.0.1:{port_of(runner)}"
+    # The timeout is shorter than the client's own.
+    async with served(app, peer.node.adapters.peer_tls) as server, asyncio.timeout(20):
+        peer.address = server.address
         await peer.all_raise(Unavailable)

@@ -1,20 +1,19 @@
-"""Requests between nodes: join, known nodes, proofs of membership, status reports, uploaded documents, and transfers of files.
+"""Requests between nodes: join, known nodes, locations, status reports, uploaded documents, and transfers of files.
 
-All but the first three require the cluster key; a node that wants to join doesn't have it yet.
+Members use mutual TLS. A node that wants to join uses TLS without a certificate, and only discovery works over plain HTTP.
 """
 
-import hmac
 from contextlib import suppress
 
 import msgspec
 import structlog
 from aiohttp import WSMsgType, web
 
-from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
+from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
-from ariacluster_node.api.client_limits import messages
+from ariacluster_node.api.client_limits import member_of, messages, uses_peer_tls
 from ariacluster_node.api.request_parsing import parse_body, read_body
 from ariacluster_node.api.responses import error_response, json_response
 from ariacluster_node.api.route_declarations import needs
@@ -46,15 +45,12 @@ def add_routes(app: web.Application, documents: Documents, transfers: TransferSe
     app.add_routes(routes)
 
 
-@routes.get(paths.PEER_JOIN)
-async def certificate(request: web.Request) -> web.Response:
-    return web.Response(body=request.app[SERVICES].local_node.member.certificate)
-
-
 @routes.post(paths.PEER_JOIN)
 @needs("public")
 async def join(request: web.Request) -> web.Response:
     """Admit a node, or tell a member who the others are."""
+    if not uses_peer_tls(request):
+        raise Forbidden("peer.join_needs_tls")
     services, join_request = request.app[SERVICES], await parse_body(request, JoinRequest)
     if await services.home_networks.is_private():  # a second node on this machine would pass the key on
         raise Forbidden("security.private")
@@ -73,16 +69,12 @@ async def exchange_nodes(request: web.Request) -> web.Response:
     return json_response(request.app[SERVICES].local_node.exchange_nodes(sender))
 
 
-@routes.get(paths.PEER_PROOF)
-async def prove_membership(request: web.Request) -> web.Response:
-    """Answer the challenge of a laptop that wants to know whether it is at home."""
-    services = request.app[SERVICES]
-    if (membership := services.local_node.membership) is None:
-        raise NotReady("cluster.not_joined")
-    nonce, private = request.match_info["nonce"], services.home_networks.private
-    if not nonce.isascii():
-        raise InvalidInput("request.not_ascii", field="nonce")
-    return json_response(peer_messages.membership_proofs(membership, _own_address(request), nonce, private=private))
+@routes.get(paths.PEER_LOCATION)
+async def send_location(request: web.Request) -> web.Response:
+    """Answer a laptop that wants to know whether it is at home."""
+    require_member(request)
+    address, port, *_ = request.get_extra_info("sockname") or ("", 0)
+    return json_response(peer_messages.Location(address, port, request.app[SERVICES].home_networks.private))
 
 
 @routes.get(paths.PEER_REPORTS)
@@ -120,7 +112,10 @@ async def _receive(request: web.Request, socket: web.WebSocketResponse, stream: 
             return
         if message.type is not WSMsgType.BINARY:
             raise InvalidInput("peer.text")
-        stream.receive(peer_messages.decode_report(message.data))
+        frame = peer_messages.decode_report(message.data)
+        if frame.report.node != member_of(request):
+            raise InvalidInput("peer.own_status")
+        stream.receive(frame)
 
 
 async def _send(socket: web.WebSocketResponse, stream: LeaderStream) -> None:
@@ -187,32 +182,23 @@ def _parse_int(request: web.Request, name: str) -> int:
 
 
 def is_from_member(request: web.Request) -> bool:
-    """Return whether another member forwarded this request. Raises `Forbidden` if its key is wrong."""
-    if paths.PEER_KEY not in request.headers:
-        return False
-    require_member(request)
-    return True
+    """Return whether the request came with the certificate of a node that is a member now."""
+    return member_of(request) is not None
 
 
 def require_member(request: web.Request) -> None:
-    """Raise `Forbidden` unless the request has the token derived from the cluster key."""
-    membership = request.app[SERVICES].local_node.membership
-    if membership is None:
-        raise NotReady("cluster.not_joined")
-    expected = peer_messages.peer_token(bytes.fromhex(membership.key), _own_address(request))
-    if not hmac.compare_digest(request.headers.get(paths.PEER_KEY, "").encode(errors="replace"), expected.encode()):
+    """Raise `Forbidden` unless `is_from_member`."""
+    if not is_from_member(request):
         raise Forbidden("peer.members_only")
 
 
 async def refuse_strangers(request: web.Request) -> None:
-    """Raise `Forbidden` if this node is private, unless the request comes from this machine or from a member."""
-    if await request.app[SERVICES].home_networks.is_private() and not is_this_machine(request.remote or ""):
-        try:
-            require_member(request)
-        except Forbidden:
-            raise Forbidden("security.private") from None
-
-
-def _own_address(request: web.Request) -> str:
-    host, port, *_ = request.get_extra_info("sockname") or ("", 0)
-    return f"{host}:{port}"
+    """Raise `Forbidden` for a client that is no member, if it is on another machine while this node is private, or if it uses
+    the nodes' TLS for anything but joining."""
+    private = await request.app[SERVICES].home_networks.is_private()
+    if is_from_member(request):
+        return
+    if private and not is_this_machine(request.remote or ""):
+        raise Forbidden("security.private")
+    if uses_peer_tls(request) and request.path != paths.PEER_JOIN:
+        raise Forbidden("peer.tls_for_members")

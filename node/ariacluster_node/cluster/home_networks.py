@@ -1,13 +1,12 @@
 """Keep a laptop private while it is away from home: it then serves only its own machine and its members.
 
-A network is home if the laptop was on it when it entered its first cluster, if a member that is at home on it has proved
-that it knows the cluster's key, or if the owner says so. Any other network is foreign from the first moment, so strangers
+A network is home if the laptop was on it when it entered its first cluster, if a member that is at home on it has answered
+with its pinned certificate, or if the owner says so. Any other network is foreign from the first moment, so strangers
 never get a head start.
 """
 
 import asyncio
 import contextlib
-import secrets
 import socket
 from collections.abc import Callable, Collection, Iterable
 
@@ -19,7 +18,6 @@ from ariacluster_node.cluster.data_folder import DataFolder
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.peer_client import PeerClient
-from ariacluster_node.cluster.peer_messages import membership_proofs
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.attached_networks import AttachedNetwork, network_of
 from ariacluster_node.system.clock import Clock
@@ -215,16 +213,10 @@ class HomeNetworks:
 
     async def _ask(self, api_address: str) -> str:
         """Return `home` or `away` for a member, and an empty string for anybody else."""
-        membership, nonce = self._local_node.membership, secrets.token_hex(16)
-        assert membership is not None
         try:
-            proofs = set(await self._peer_client.request_proofs(api_address, nonce))
+            return "away" if await self._peer_client.is_private(api_address) else "home"
         except AriaClusterError:
             return ""
-        for place, private in (("home", False), ("away", True)):
-            if proofs.intersection(membership_proofs(membership, api_address, nonce, private=private)):
-                return place
-        return ""
 
 
 class _Beacon:

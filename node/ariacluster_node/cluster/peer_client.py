@@ -1,22 +1,27 @@
-"""Send requests to the other nodes: `PeerClient` lists them, and `HttpPeerClient` sends them over HTTP."""
+"""Send requests to the other nodes: `PeerClient` lists them, and `HttpPeerClient` sends them over mutual TLS."""
 
 import asyncio
+import hashlib
 import io
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from enum import StrEnum
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Literal, NamedTuple, Protocol, TypeVar
 from urllib.parse import quote, unquote
+from weakref import WeakKeyDictionary
 
 import aiohttp
 import msgspec
 from aiohttp.connector import Connection
+from aiohttp.tracing import Trace
 from yarl import URL
 
 from ariacluster.domain.errors import (
     AriaClusterError,
     Conflict,
+    Forbidden,
     InvalidInput,
     NotFound,
     PayloadTooLarge,
@@ -34,16 +39,17 @@ from ariacluster_node.cluster.peer_messages import (
     MAX_OVERVIEW,
     MAX_REPORT,
     STREAM_REFUSED,
+    Location,
     Overview,
     ReportFrame,
     decode_listing,
     decode_overview,
     encode,
-    peer_token,
 )
 from ariacluster_node.storage.interface import DIGEST_BYTES, Listing
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
+from ariacluster_node.system.peer_tls import PeerTls
 
 T = TypeVar("T")
 
@@ -62,6 +68,9 @@ FILE_BUFFER = 128 * 1024
 
 WAKE_BYTES = 128 * 1024
 """Bytes of a large response that the kernel collects before it wakes the event loop."""
+
+TLS_RECORD_BYTES = 16 * 1024 + 256
+"""The largest record (RFC 8446, section 5.2)."""
 
 DOCUMENT_TIMEOUT = aiohttp.ClientTimeout(total=20.0, sock_connect=2.0)
 """Long enough for 15 MiB over slow Wi-Fi."""
@@ -85,7 +94,7 @@ MAX_NODES = 1000
 
 MAX_JSON_BYTES = 16 * 1024 * 1024
 MAX_ERROR_BYTES = 64 * 1024
-MAX_PROOF_BYTES = 64 * 1024
+MAX_LOCATION_BYTES = 1024
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -155,7 +164,8 @@ class PeerResponse:
 class PeerClient(Protocol):
     """Requests to the other nodes. `api_address` is `host:port` of a node's API.
 
-    Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers.
+    Every method raises `Unavailable` if the node does not answer, and otherwise the error that it answers. Except for
+    discovery and joining, it also raises `Unavailable` unless both nodes have pinned each other's certificate.
     """
 
     async def fetch_certificate(self, api_address: str) -> bytes:
@@ -167,13 +177,13 @@ class PeerClient(Protocol):
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         """Introduce this node; returns the other node first, then the nodes that it knows."""
 
-    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
-        """Ask a node to prove that it is a member; see `membership_proofs`."""
+    async def is_private(self, api_address: str) -> bool:
+        """Ask a member whether it is away from home. `Unavailable` unless the member itself has this address."""
 
     def report_stream(self, api_address: str) -> AbstractAsyncContextManager[ReportStream]:
         """Open a stream of status reports to the leader, for as long as the block runs.
 
-        Entering raises `NoLeader` if that node does not lead, `Forbidden` if this node has another cluster key.
+        Entering raises `NoLeader` if that node does not lead.
         """
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
@@ -185,7 +195,10 @@ class PeerClient(Protocol):
     def request_file(
         self, api_address: str, method: str, path: str, headers: Mapping[str, str]
     ) -> AbstractAsyncContextManager[PeerResponse]:
-        """Send a request for a file of any size. `path` includes the query. The response may be an error."""
+        """Send a request for a file of any size. `path` includes the query. The response may be an error.
+
+        The request has a member's rights, so `path` and the names of `headers` must never come from a client.
+        """
 
     async def fetch_listing(self, api_address: str, ref: FilesRef) -> Listing:
         """List files for a transfer. Raises `NotReady` while that node has not applied the attempt yet, or its aria2c still
@@ -232,18 +245,55 @@ class _Reply(NamedTuple):
     source: str
 
 
-class HttpPeerClient:
-    """Implement `PeerClient` over HTTP. `key` is the cluster's key, None until this node belongs to a cluster."""
+class _MemberConnector(aiohttp.TCPConnector):
+    """Hands out a connection with mutual TLS only while the server's certificate is that of a member."""
 
-    def __init__(self, peer_addresses: PeerAddresses | None = None) -> None:
+    def __init__(self, peer_tls: PeerTls) -> None:
+        # No limit: each client that reads a file through this node holds a connection, and other requests must not wait.
+        super().__init__(limit=0)
+        self._peer_tls = peer_tls
+        self._certificates: WeakKeyDictionary[asyncio.Transport, bytes] = WeakKeyDictionary()
+
+    async def connect(
+        self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
+    ) -> Connection:
+        connection = await super().connect(req, traces, timeout)
+        if req.is_ssl() and isinstance(req.ssl, ssl.SSLContext) and (transport := connection.transport):
+            if transport not in self._certificates:
+                self._certificates[transport] = _certificate_of(transport)
+            # The handshake also accepts a certificate that a member has signed, and a member that was removed meanwhile.
+            if self._peer_tls.member_of(self._certificates[transport]) is None:
+                connection.close()
+                raise ssl.SSLCertVerificationError("not a member")
+        return connection
+
+    def close_removed(self) -> None:
+        """Close the connections to nodes that are no longer members, whether they are in use or idle."""
+        for transport, certificate in list(self._certificates.items()):
+            if self._peer_tls.member_of(certificate) is None and not transport.is_closing():
+                transport.abort()
+
+
+_Security = Literal["mutual", "plain"] | aiohttp.Fingerprint
+"""How a request is sent. With a fingerprint: over TLS to exactly that server, without this node's certificate."""
+
+
+class HttpPeerClient:
+    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`."""
+
+    def __init__(self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None) -> None:
+        self._peer_tls = peer_tls
         self._peer_addresses = peer_addresses or PeerAddresses()
-        self.key: bytes | None = None
         self._session: aiohttp.ClientSession | None = None
 
     async def start(self) -> None:
-        # No compression: files rarely compress, and the length of the body is checked. No connection limit: each client
-        # that reads a file through this node holds one, and other requests must not wait for it.
-        connector = aiohttp.TCPConnector(limit=0)
+        connector, loop = _MemberConnector(self._peer_tls), asyncio.get_running_loop()
+
+        def on_members_changed() -> None:
+            loop.call_soon_threadsafe(connector.close_removed)
+
+        self._unwatch = self._peer_tls.watch(on_members_changed)
+        # No compression: files rarely compress, and the length of the body is checked.
         # The other node refuses host names that it doesn't know, and `--join` may name it by any. It always accepts localhost.
         headers = {"Accept-Encoding": "identity", "Host": "localhost"}
         self._session = aiohttp.ClientSession(
@@ -252,14 +302,30 @@ class HttpPeerClient:
 
     async def stop(self) -> None:
         if self._session is not None:
+            self._unwatch()
             await self._session.close()
             self._session = None
 
     async def fetch_certificate(self, api_address: str) -> bytes:
-        return (await self._request("GET", api_address, routes.PEER_JOIN, timeout=JOIN_TIMEOUT, max_bytes=999)).body
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the caller decides whether to trust it
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        try:
+            async with asyncio.timeout(JOIN_TIMEOUT.total):
+                host, port = await self._peer_addresses.check(api_address)
+                transport, _ = await asyncio.get_running_loop().create_connection(
+                    asyncio.Protocol, host, port, ssl=context
+                )
+        except _NETWORK_ERRORS as error:
+            raise _no_answer(api_address, error) from None
+        try:
+            return _certificate_of(transport)
+        finally:
+            transport.abort()
 
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
-        reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT)
+        server = aiohttp.Fingerprint(hashlib.sha256(certificate).digest())
+        reply = await self._post_json(api_address, routes.PEER_JOIN, join_request, JOIN_TIMEOUT, server)
         response = _decode(reply.body, JoinResponse, api_address)
         membership = response.membership
         # Unusable addresses stay, because a node without peers would start a log of its own. Each connection is checked.
@@ -269,7 +335,10 @@ class HttpPeerClient:
         return response
 
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
+        try:
+            reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT, "plain")
+        except Forbidden:  # a private laptop answers only its members
+            reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
         nodes = _decode(reply.body, list[NodeInfo], api_address)
         host, _, port = api_address.rpartition(":")
         # The address that answered is right, whatever the node believes its address to be.
@@ -282,10 +351,14 @@ class HttpPeerClient:
             raise Unavailable("peer.anonymous", address=api_address)
         return accepted
 
-    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
-        path = routes.PEER_PROOF.format(nonce=nonce)
-        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_PROOF_BYTES)
-        return _decode(reply.body, list[str], api_address)
+    async def is_private(self, api_address: str) -> bool:
+        path = routes.PEER_LOCATION
+        reply = await self._request("GET", api_address, path, timeout=NODES_TIMEOUT, max_bytes=MAX_LOCATION_BYTES)
+        location = _decode(reply.body, Location, api_address)
+        # A stranger can't read the connection, but could pass it on to a member on another network.
+        if (ip_of(location.address), location.port) != (ip_of(reply.source), int(api_address.rpartition(":")[2])):
+            raise Unavailable("peer.relayed", address=api_address)
+        return location.private
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         path = routes.TASK_LIVE.format(id=task_id)
@@ -305,7 +378,8 @@ class HttpPeerClient:
             response = await self._require_session().request(
                 method,
                 await self._url(api_address, path),
-                headers={**headers, **self._auth_headers(api_address)},
+                headers=headers,
+                ssl=self._peer_tls.client_context,
                 timeout=FILE_TIMEOUT,
                 read_bufsize=FILE_BUFFER,
             )
@@ -374,7 +448,7 @@ class HttpPeerClient:
             async with asyncio.timeout(STREAM_TIMEOUT_S):
                 socket = await self._require_session().ws_connect(
                     await self._url(api_address, routes.PEER_REPORTS),
-                    headers=self._auth_headers(api_address),
+                    ssl=self._peer_tls.client_context,
                     heartbeat=HEARTBEAT_S,
                     max_msg_size=MAX_OVERVIEW,
                     timeout=STREAM_CLOSE_TIMEOUT,
@@ -395,20 +469,22 @@ class HttpPeerClient:
             raise Unavailable("node_error.stopping")
         return self._session
 
-    async def _url(self, api_address: str, target: str) -> URL:
+    async def _url(self, api_address: str, target: str, scheme: str = "https") -> URL:
         """Return the URL of an encoded path and query. Raises `ValueError` if the node must not send a request there."""
         host, port = await self._peer_addresses.check(api_address)
         path, _, query = target.partition("?")
         if ".." in unquote(path).split("/"):  # ids in the path come from the log
             raise ValueError("invalid path")
-        authority = URL.build(scheme="http", host=host, port=port).raw_authority
-        return URL.build(scheme="http", authority=authority, path=path, query_string=query, encoded=True)
-
-    def _auth_headers(self, api_address: str) -> dict[str, str]:
-        return {} if self.key is None else {routes.PEER_KEY: peer_token(self.key, api_address)}
+        authority = URL.build(scheme=scheme, host=host, port=port).raw_authority
+        return URL.build(scheme=scheme, authority=authority, path=path, query_string=query, encoded=True)
 
     async def _post_json(
-        self, api_address: str, path: str, content: msgspec.Struct, timeout: aiohttp.ClientTimeout
+        self,
+        api_address: str,
+        path: str,
+        content: msgspec.Struct,
+        timeout: aiohttp.ClientTimeout,
+        security: _Security = "mutual",
     ) -> _Reply:
         return await self._request(
             "POST",
@@ -416,6 +492,7 @@ class HttpPeerClient:
             path,
             data=msgspec.json.encode(content),
             content_type="application/json",
+            security=security,
             timeout=timeout,
             max_bytes=MAX_JSON_BYTES,
         )
@@ -431,18 +508,18 @@ class HttpPeerClient:
         query: Mapping[str, str] | None = None,
         data: bytes | None = None,
         content_type: str = "application/octet-stream",
+        security: _Security = "mutual",
     ) -> _Reply:
         """Send a request. The body of the reply is cut one byte after `max_bytes`, so that the caller sees the excess.
 
         Raises the error that the other node answered, or `Unavailable` if it does not answer.
         """
-        headers = self._auth_headers(api_address)
-        if data is not None:
-            headers["Content-Type"] = content_type
+        headers = {} if data is None else {"Content-Type": content_type}
         try:
             async with self._require_session().request(
                 method,
-                await self._url(api_address, quote(path)),
+                await self._url(api_address, quote(path), "http" if security == "plain" else "https"),
+                ssl=security if isinstance(security, aiohttp.Fingerprint) else self._peer_tls.client_context,
                 params=query,
                 # aiohttp sends a file object in chunks, so a large body does not block the event loop.
                 data=None if data is None else io.BytesIO(data),
@@ -485,6 +562,10 @@ class HttpReportStream:
         raise Unavailable("peer.stream_ended", address=self._leader, reason=frame.type.name.lower())
 
 
+def _certificate_of(transport: asyncio.BaseTransport) -> bytes:
+    return bytes(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
+
+
 def _decode(body: bytes, type_: type[T], api_address: str) -> T:
     try:
         return msgspec.json.decode(body, type=type_)
@@ -499,7 +580,9 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes:
         while left > 0 and (part := await response.content.read(left)):
             parts.append(part)
             left -= len(part)
-            wake_after(min(WAKE_BYTES, (response.content_length or 0) - response.content.total_bytes))
+            missing = (response.content_length or 0) - response.content.total_bytes
+            # An incomplete record has left the kernel, but can't be decrypted yet. Waiting for its bytes would never end.
+            wake_after(min(WAKE_BYTES, missing - TLS_RECORD_BYTES))
     return b"".join(parts)
 
 
@@ -522,6 +605,8 @@ def _wake_threshold(response: aiohttp.ClientResponse) -> Iterator[Callable[[int]
 
 
 def _no_answer(api_address: str, error: Exception) -> Unavailable:
+    if isinstance(error, ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
+        return Unavailable("peer.wrong_certificate", address=api_address)
     return Unavailable("peer.unreachable", address=api_address, error=str(error) or "client.timed_out")
 
 

@@ -1,17 +1,14 @@
 """The format of what nodes send each other outside the log.
 
-Status reports, the leader's overview and the listing of a transfer are MessagePack. A token authenticates each request.
+Status reports, the leader's overview and the listing of a transfer are MessagePack.
 """
 
-import hashlib
-import hmac
 from typing import TypeVar
 
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster_node.storage.interface import Listing
-from ariacluster_node.system.node_info import Membership
 from ariacluster_node.system.status_report import StatusReport
 
 Message = TypeVar("Message", bound=msgspec.Struct)
@@ -51,6 +48,14 @@ class Overview(msgspec.Struct, frozen=True, array_like=True):
     speed_share: int = 0
 
 
+class Location(msgspec.Struct, frozen=True):
+    """Where a member is: the IP address and port at which it received the question, and whether it is away from home."""
+
+    address: str
+    port: int
+    private: bool
+
+
 _encoder = msgspec.msgpack.Encoder()
 _report_decoder = msgspec.msgpack.Decoder(ReportFrame)
 _overview_decoder = msgspec.msgpack.Decoder(Overview)
@@ -79,24 +84,3 @@ def _decode(decoder: "msgspec.msgpack.Decoder[Message]", data: bytes) -> Message
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError) as error:
         raise InvalidInput("peer.not_decodable", error=error) from None
-
-
-def peer_token(key: bytes, address: str) -> str:
-    """Return a token that proves knowledge of the cluster key to the node at `address` (`IP:PORT`). It is worthless anywhere
-    else, so a stranger who gets one cannot use it."""
-    host, _, port = address.rpartition(":")
-    host = host.strip("[]").partition("%")[0].removeprefix("::ffff:")
-    return hmac.new(key, f"ariacluster peer {host} {port}".encode(), hashlib.sha256).hexdigest()
-
-
-def membership_proofs(membership: Membership, address: str, nonce: str, *, private: bool) -> list[str]:
-    """Return the answer of the member at `address` to the challenge `nonce`, and whether it is private.
-
-    There is one proof for the key of its cluster and one for each former key, so that members know each other after a recovery
-    or a merge. A stranger cannot pass the challenge on, because a proof holds for one address.
-    """
-    keys = [bytes.fromhex(key) for key in (membership.key,)]
-    return [
-        hmac.new(key, f"ariacluster member {peer_token(key, address)} {private} {nonce}".encode(), "sha256").hexdigest()
-        for key in keys
-    ]

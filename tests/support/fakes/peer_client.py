@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from ariacluster.domain.errors import AriaClusterError, Forbidden, PayloadTooLarge, Unavailable
+from ariacluster.domain.errors import AriaClusterError, PayloadTooLarge, Unavailable
 from ariacluster.protocol.resources import LiveResource, TaskFilesResource
 from ariacluster_node.cluster.peer_client import FilesRef, PeerResponse
 from ariacluster_node.cluster.peer_messages import (
@@ -15,7 +15,6 @@ from ariacluster_node.cluster.peer_messages import (
     decode_overview,
     decode_report,
     encode,
-    membership_proofs,
 )
 from ariacluster_node.storage.interface import Listing
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
@@ -28,8 +27,8 @@ if TYPE_CHECKING:
 class FakePeerClient:
     """Implement `PeerClient` for all nodes of one test. `nodes` by the address of their API (`host:port`).
 
-    Nodes in `unreachable` answer no call; `disconnect` ends open report streams. A `key` other than the cluster's is
-    refused. `damage` is applied to every piece of a transfer on its way.
+    Nodes in `unreachable` answer no call; `disconnect` ends open report streams.
+    `damage` is applied to every piece of a transfer on its way.
 
     `calls` records every call as its name and address, `frames` every report and `blocks` every piece (task, file number,
     offset, length) that arrived, `max_concurrent_blocks` how many blocks were requested at the same time.
@@ -38,7 +37,6 @@ class FakePeerClient:
     def __init__(self) -> None:
         self.nodes: dict[str, SiteNode] = {}
         self.unreachable: set[str] = set()
-        self.key: bytes | None = None
         self.damage: Callable[[bytes], bytes] = lambda data: data
         self.calls: list[tuple[str, str]] = []
         self.frames: list[ReportFrame] = []
@@ -58,10 +56,8 @@ class FakePeerClient:
     async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
-    async def request_proofs(self, api_address: str, nonce: str) -> list[str]:
-        node = await self._call("request_proofs", api_address)
-        assert node.local_node.membership is not None
-        return membership_proofs(node.local_node.membership, api_address, nonce, private=node.home_networks.private)
+    async def is_private(self, api_address: str) -> bool:
+        return (await self._call("is_private", api_address)).home_networks.private
 
     async def fetch_live(self, api_address: str, task_id: str) -> LiveResource:
         return await (await self._call("fetch_live", api_address)).services.live_details.fetch(task_id, relayed=True)
@@ -107,9 +103,6 @@ class FakePeerClient:
     @asynccontextmanager
     async def report_stream(self, api_address: str) -> AsyncIterator["FakeReportStream"]:
         leader = await self._call("report_stream", api_address)
-        membership = leader.local_node.membership
-        if self.key is not None and membership is not None and self.key.hex() != membership.key:
-            raise Forbidden("The key is not this cluster's key.")
         with leader.heartbeats.listen() as leader_stream:
             stream = FakeReportStream(self, api_address, leader_stream)
             self._streams.add(stream)

@@ -14,7 +14,7 @@ from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.state.commands import Register, Remove, Submit
 from ariacluster_node.system.attached_networks import AttachedNetwork, describe, network_of
 from ariacluster_node.system.lifecycle import background_tasks
-from tests.support.fakes.site import SPEC, WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import SPEC, FakeSite, SiteNode, until
 
 ADDRESSES = (ip_interface("127.0.0.1/8"),)
 """Loopback, so that the beacon stays on this machine."""
@@ -136,12 +136,10 @@ async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
     laptop.node.discovered.add(node.local_node.announcement())
     node.home_networks.private = other == "travels along"
     if other == "stranger":
-        node.local_node.membership = msgspec.structs.replace(WELCOME, key="0bad")
+        site.peers.unreachable.add(node.api_address)  # the TLS handshake fails
     assert await laptop.is_private_on(CAFE)
     async with background_tasks(laptop.homes.run()):
-        await until(
-            lambda: not laptop.homes.private or site.peers.calls.count(("request_proofs", node.api_address)) > 1
-        )
+        await until(lambda: not laptop.homes.private or site.peers.calls.count(("is_private", node.api_address)) > 1)
     assert laptop.homes.private == private
     assert bool(laptop.node.discovered.nodes()) == (other != "stranger")
 
