@@ -349,7 +349,8 @@ class Node:
             networks=settings.allow_network,
             tls_files=settings.tls_files,
         )
-        await lifecycle.keep_running(webapp_process.WebApp(command, listener).run)
+        web_app = webapp_process.WebApp(command, listener, token=self._wiring.services.owner_token)
+        await lifecycle.keep_running(web_app.run)
 
     async def _watch_sleep(self) -> None:
         local_node = self._wiring.local_node

@@ -16,7 +16,7 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
-from unittest.mock import patch
+from unittest.mock import MagicMock, patch
 
 os.environ["NICEGUI_STORAGE_PATH"] = tempfile.mkdtemp(prefix="ariacluster-ui-test-")
 
@@ -25,8 +25,9 @@ import msgspec
 from nicegui import ElementFilter, core, ui
 from nicegui.testing import User
 from nicegui.testing.general import nicegui_reset_globals, prepare_simulation
+from starlette.routing import Mount
 
-from ariacluster_ui import app
+from ariacluster_ui import app, pages
 from ariacluster_ui.security import AccessPolicy
 from ariacluster_ui.store import Store
 from tests.support.fakes.busy_site import BusySite
@@ -154,6 +155,15 @@ async def visit(cluster: BusySite) -> AsyncIterator[Visitor]:
             httpx.AsyncClient(transport=httpx.ASGITransport(core.app), base_url="http://test") as client,
         ):
             yield Visitor(User(client), store)
+
+
+def route_patterns() -> list[str]:
+    """Return the paths of all routes and pages, including NiceGUI's own, with placeholders such as `{ref}`."""
+    with _simulation():
+        app.create_app(Store(["http://node"]), AccessPolicy())
+        routes: list[Any] = core.app.routes
+        paths = [route.path + ("/{path}" if isinstance(route, Mount) else "") for route in routes]
+        return paths + [path for page in pages.MODULES for path in page.routes(MagicMock())]
 
 
 @contextmanager

@@ -24,6 +24,8 @@ from ariacluster_ui import assets, file_proxy, pages, quotas
 from ariacluster_ui.actions.submit_downloads import AddDialog
 from ariacluster_ui.i18n import TEXTS, LanguageMiddleware, translate
 from ariacluster_ui.layout import Layout
+from ariacluster_ui.login_forms import LoginForms
+from ariacluster_ui.logins import LoginMiddleware, Logins
 from ariacluster_ui.pages.task_list import add_preview
 from ariacluster_ui.push import Publisher, Tab
 from ariacluster_ui.security import AccessPolicy, SecurityMiddleware
@@ -211,7 +213,7 @@ def _malloc_trim() -> Callable[[], object]:
 
 
 def check_nicegui() -> None:
-    """Raise `StartFailed` for another version of NiceGUI: `assets`, `pages` and `serve` use private parts of it."""
+    """Raise `StartFailed` for another version of NiceGUI: `assets`, `pages`, `push` and `serve` use private parts of it."""
     if __version__ != NICEGUI_VERSION:
         raise StartFailed(
             f"The web app needs NiceGUI {NICEGUI_VERSION}, but {__version__} is installed. "
@@ -225,7 +227,10 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
     webapp.add_routes()
     assets.register()
     file_proxy.add_routes(store)
+    logins = Logins(store, webapp.publisher)
+    LoginForms(store, logins).add_routes()
     app.config.quasar_config["loadingBar"] = {"skipHijack": True}  # otherwise Quasar shows a bar for each request
+    app.add_middleware(LoginMiddleware, logins=logins, store=store)
     app.add_middleware(SecurityMiddleware, policy=policy, is_private=store.is_private)
     app.add_middleware(LanguageMiddleware)  # added last, runs first: rejections are translated, too
     app.on_startup(webapp.start)
@@ -235,15 +240,16 @@ def create_app(store: Store, policy: AccessPolicy) -> WebApp:
 
 def serve(
     urls: Sequence[str],
+    token: str,
     allowed_hosts: Sequence[str],
     allowed_networks: Sequence[str],
     listener: socket.socket,
     idle_timeout_s: float | None,
     certificate: ServerCertificate | None,
 ) -> None:
-    """Run the web app on a listening socket until SIGTERM. `urls`: nodes to follow, the first that answers."""
+    """Run the web app on a listening socket until SIGTERM. `urls` and `token`: see `Store`."""
     check_nicegui()
-    store = Store(urls)
+    store = Store(urls, token=token)
 
     webapp = create_app(store, AccessPolicy(allowed_hosts, allowed_networks, loopback=listens_on_loopback(listener)))
     if idle_timeout_s is not None:
@@ -283,6 +289,10 @@ def _run_server(
     certificate: ServerCertificate | None,
     sockets: Any = None,
 ) -> None:
+    # Our middleware must run before NiceGUI's, which would let browsers cache a refusal for a year, and would
+    # complete a response that we cut off.
+    ours: list[object] = [LanguageMiddleware, SecurityMiddleware, LoginMiddleware]
+    app.user_middleware.sort(key=lambda middleware: middleware.cls not in ours)
     store.on_private = quotas.limit_connections(server.config)
     if certificate is not None:
         http = server.config.http

@@ -42,7 +42,8 @@ class LatestEvents(VueComponent, script="activity/latest_events"):
 
 
 class NodeCards(VueComponent, script="nodes/node_list"):
-    """All nodes as cards or as a table. Filter, sort order and view are in the URL (`show`, `q`, `sort`, `view`)."""
+    """All nodes as cards or as a table. Filter, sort order and view are in the URL (`show`, `q`, `sort`, `view`).
+    Emits `invite` to add a machine."""
 
 
 class NodeHeader(VueComponent, script="nodes/node_page_header"):
@@ -91,6 +92,10 @@ class Activity(VueComponent, script="activity/activity_page"):
 
 class Statistics(VueComponent, script="statistics/statistics_page"):
     """Bytes per day, and data caps. The view is in the URL (`by`, `span`). Emits `load`, receives `statistics`."""
+
+
+class AccessSettings(VueComponent, script="settings/access"):
+    """The lock, the password, and the `tokens`. Emits `load`, `create`, `revoke` with a token's name, and `unlock`."""
 
 
 class SettingsForm(VueComponent, script="settings/form"):

@@ -51,6 +51,11 @@ def link_field(name: str, url: str, qr_code: str) -> Field:
     return {"name": name, "type": "link", "value": url, "image": qr_code}
 
 
+def copy_field(name: str, label: str, text: str) -> Field:
+    """A text to copy. `label`: that of the button."""
+    return {"name": name, "type": "copy", "label": label, "value": text}
+
+
 def open_dialog(
     heading: str,
     text: str = "",
@@ -92,7 +97,8 @@ def open_dialog(
             dialog.props["error"], dialog.props["errorField"] = translate(error.message), error.field
             dialog.props["busy"] = False
         else:
-            dialog.delete()
+            if not dialog.is_deleted:  # the action may have ended the tab's login
+                dialog.delete()
 
     dialog.on("confirm", confirm)
     dialog.on("cancel", lambda _: dialog.delete())

@@ -16,7 +16,7 @@ import platformdirs
 import typer
 
 from ariacluster.cli.command_groups import PROGRAM_NAME_VARIABLE, program
-from ariacluster.client.address import LOCAL, URL_VARIABLE, local_url
+from ariacluster.client.address import LOCAL, URL_VARIABLE, configured_token, local_url
 from ariacluster.domain.errors import InvalidInput, StartFailed
 from ariacluster.domain.member import host_port
 from ariacluster.protocol.allowed_networks import Admission
@@ -78,7 +78,10 @@ def ui(
     inherited_socket: Annotated[int | None, typer.Option("--socket", hidden=True)] = None,
     idle_timeout: Annotated[float | None, typer.Option(hidden=True)] = None,
 ) -> None:
-    """Show the cluster in a browser, through any of its nodes."""
+    """Show the cluster in a browser, through any of its nodes.
+
+    For a locked cluster on another machine, put an admin token in ARIACLUSTER_TOKEN.
+    """
     options = parse_options(url, host, port, storage, allow_host, allow_network)
     if tls_cert and tls_key:
         certificate = ServerCertificate(tls_cert, tls_key, None if inherited_socket is None else options.storage, _warn)
@@ -125,6 +128,7 @@ def parse_options(
 def run(options: Options) -> None:
     """Run the web app until SIGTERM. Raises `StartFailed`."""
     if options.inherited_socket is None:
+        token = configured_token(os.environ)
         listener = listen(options.host, options.port)
         address = host_port(
             "localhost" if options.host in ("::", "0.0.0.0") else options.host, listener.getsockname()[1]
@@ -133,6 +137,7 @@ def run(options: Options) -> None:
         sys.stderr.write(f"Open {scheme}://{address} to see the cluster of {options.urls[0]}. Press Ctrl-C to stop.\n")
     else:
         listener = socket.socket(fileno=options.inherited_socket)
+        token = sys.stdin.readline().strip()
         os.nice(NICENESS)
         threading.Thread(target=_end_with_parent, daemon=True).start()
     try:
@@ -145,6 +150,7 @@ def run(options: Options) -> None:
 
     serve(
         options.urls,
+        token,
         options.allowed_hosts,
         options.allowed_networks,
         listener,

@@ -11,7 +11,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.protocol.events import PERIOD
 from ariacluster_ui import quotas
 from ariacluster_ui.presenters import activity, cluster, nodes, tasks
-from ariacluster_ui.store import TOTAL_DOWN, TOTAL_UP, Store
+from ariacluster_ui.store import TOTAL_DOWN, TOTAL_UP, Store, credential
 
 SUMMARY, NODES = "summary", "nodes"
 """Topics that every page gets."""
@@ -35,12 +35,19 @@ class Tab:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.visitor = quotas.visitor.get()
+        self.credential = credential.get()
         self.visible = True
         self.topics: frozenset[str] = frozenset()
         self.page_message: Callable[[], str | None] | None = None
         """Called once per second on a page that has its own rows: returns a message as JSON, or None."""
         self.on_close: Callable[[], Awaitable[None]] = _do_nothing
         """Awaited when the program ends, for work that was postponed."""
+
+    def delete(self) -> None:
+        """Stop all messages from and to the page. It reloads when it connects again."""
+        for pending in self.client._delete_tasks.values():
+            pending.cancel()  # NiceGUI fails if it deletes a disconnected page a second time
+        self.client.delete()
 
     @property
     def is_active(self) -> bool:

@@ -28,6 +28,9 @@ CONNECTIONS = Limit(200, 800)
 NODE_REQUESTS = Limit(48, 160)
 """Open requests to the node, mostly for files. The node allows this machine 300, also for the command line."""
 
+ACCESS_CHECKS = Limit(4, 32)
+"""Credentials that the node checks at once. Further ones wait, because every request of a page needs a check."""
+
 MAX_CONCURRENT_BATCHES = 2
 """Batches, imports and bulk actions of one visitor. The node has three slots for the web app, so one remains for others."""
 

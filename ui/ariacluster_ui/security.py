@@ -1,7 +1,7 @@
 """Checks of `Host`, `Origin` and client address for every request and WebSocket, and security headers.
 
 NiceGUI has none. Without them, any website that is open in a browser on the LAN could control the cluster (cross-site WebSocket
-hijacking, DNS rebinding). A login for locked clusters belongs in `AccessPolicy.rejection`, which sees every request.
+hijacking, DNS rebinding). A login doesn't replace them, because cookies ignore ports.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -10,7 +10,6 @@ from urllib.parse import parse_qs
 import structlog
 from nicegui import core
 from starlette.datastructures import Headers, MutableHeaders
-from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import Overloaded
@@ -20,6 +19,7 @@ from ariacluster.protocol.allowed_networks import Admission, is_this_machine
 from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_ui import quotas
 from ariacluster_ui.i18n import t, translate
+from ariacluster_ui.plain_pages import refuse
 
 log = structlog.get_logger()
 
@@ -96,25 +96,18 @@ class SecurityMiddleware:
             if not is_this_machine(client[0]) and await self._is_private():
                 rejection = t("security.private")
             quotas.visitor.set(client[0])
+        send = _adding_headers(send)
         if rejection is not None:
-            await _refuse(scope, receive, send, rejection, 403)
+            await refuse(rejection, 403)(scope, receive, send)
         elif not _nicegui_can_handle(scope):
-            await _refuse(scope, receive, send, t("not_found.heading"), 404)
+            await refuse(t("not_found.heading"), 404)(scope, receive, send)
         else:
             try:
                 if scope["path"].startswith(SOCKET_PATH.rstrip("/")) and not _has_session(scope):
                     quotas.check_sessions(map(quotas.address_of, core.sio.environ.values()))
-                await self._app(scope, receive, _adding_headers(send))
+                await self._app(scope, receive, send)
             except Overloaded as error:
-                await _refuse(scope, receive, send, translate(error.message), error.status)
-
-
-async def _refuse(scope: Scope, receive: Receive, send: Send, reason: str, status: int) -> None:
-    if scope["type"] == "websocket":
-        await receive()
-        await send({"type": "websocket.close", "code": 1008})
-    else:
-        await PlainTextResponse(f"{reason}\n", status)(scope, receive, _adding_headers(send))
+                await refuse(translate(error.message), error.status)(scope, receive, send)
 
 
 def _has_session(scope: Scope) -> bool:

@@ -3,17 +3,21 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextvars import ContextVar
+from functools import lru_cache, partial
 from typing import Any, Protocol, Self
 
 import msgspec
 import structlog
 
 from ariacluster.client.client import NodeClient
-from ariacluster.client.events import Disconnected, EventStream
-from ariacluster.domain.errors import AriaClusterError
+from ariacluster.client.events import TOKEN_NEEDED, Disconnected, EventStream
+from ariacluster.client.transport import NotReached
+from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
+from ariacluster.protocol.access import AccessResource, SessionResource
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
@@ -34,6 +38,14 @@ PRIVATE_TIMEOUT_S = 2.0
 PRIVATE_MAX_AGE_S = 0.2
 """The requests of one page share the node's answer to whether it is private."""
 
+ACCESS_TIMEOUT_S = 10.0
+
+ACCESS_EVENTS = ("cluster_locked", "cluster_unlocked", "password_changed", "token_revoked")
+"""They arrive up to a second before the summary that shows the change."""
+
+ACCESS_MAX_AGE_S = 60.0
+"""Open tabs are checked again after this time, because no event tells that a session has expired."""
+
 MAX_STREAM_DELAY_S = 3.0
 """How far events may lag behind responses. Tasks that still look older after that come from a node with a slow clock."""
 
@@ -42,6 +54,10 @@ SPEED_POINTS = 300
 
 TOTAL_DOWN, TOTAL_UP = "", "^"
 """Names of the cluster's own rows in the speed history. Node ids are never empty."""
+
+credential: ContextVar[str] = ContextVar("credential", default="")
+"""The session or token of the visitor whose request or event is being handled; empty in an open cluster. Tasks and timers that
+it starts inherit it."""
 
 
 class Stream(Protocol):
@@ -57,25 +73,43 @@ class Stream(Protocol):
 StreamFactory = Callable[[list[str]], AbstractAsyncContextManager[Stream]]
 
 
-def _open_stream(urls: list[str]) -> AbstractAsyncContextManager[Stream]:
-    return EventStream(urls, top=FASTEST_TASKS)
-
-
 class Store:
     """Follow a node's events and keep the latest state.
 
     `url` is the node that is followed now. While there is no connection to it, `connected` is false and `error` says why;
     `last_event` is when the node last sent something, in seconds since the epoch.
+
+    `token` is the web app's own; without one, it uses the owner token of a node on this machine. It serves only to read the
+    shared state, and to tell the node which visitor tries a password.
     """
 
     def __init__(
-        self, urls: Iterable[str], *, open_stream: StreamFactory = _open_stream, clock: Callable[[], float] = time.time
+        self,
+        urls: Iterable[str],
+        *,
+        token: str = "",
+        open_stream: StreamFactory | None = None,
+        clock: Callable[[], float] = time.time,
     ) -> None:
         self.urls = list(urls)
         self.url = self.urls[0]
         self._request_quota = Quota(*quotas.NODE_REQUESTS)
         self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
         self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
+        # A client retries for longer once it has reached its node, so each visitor keeps theirs.
+        self._with_token = lru_cache(NodeClient.with_token)
+        self._own_clients = {
+            url: NodeClient(url, client="web", token=token, as_owner=not token, quota=self._count_request)
+            for url in self.urls
+        }
+        self._access_clients = {url: NodeClient(url) for url in self.urls}
+        self._clients_ready = asyncio.Event()
+        self._login_limit = ConcurrencyLimit(1)
+        self._visitor_check_limit = ConcurrencyLimit(quotas.ACCESS_CHECKS.per_visitor)
+        self._total_check_limit = asyncio.Semaphore(quotas.ACCESS_CHECKS.total)
+        self._access_checked_at = 0.0
+        self.on_access_change: Callable[[], Awaitable[None]] | None = None
+        """Awaited when a login may have ended, before the store takes in anything newer."""
         self.connected = False
         self.error = ""
         self.last_event: float | None = None
@@ -92,7 +126,7 @@ class Store:
         self._asking_private = asyncio.Lock()
         self.colors: dict[str, int] = {}
         """Index of each node's color. It never changes."""
-        self._open_stream = open_stream
+        self._open_stream = open_stream or partial(EventStream, top=FASTEST_TASKS, token=token, as_owner=not token)
         self._clock = clock
         self._stream: Stream | None = None
         self._watched: dict[object, frozenset[str]] = {}
@@ -102,8 +136,9 @@ class Store:
     async def run(self) -> None:
         """Follow the node until cancelled."""
         async with AsyncExitStack() as stack:
-            for client in self._clients.values():
+            for client in [*self._clients.values(), *self._own_clients.values(), *self._access_clients.values()]:
                 await stack.enter_async_context(client)
+            self._clients_ready.set()
             stream = self._stream = await stack.enter_async_context(self._open_stream(self.urls))
             async for frame in stream:
                 try:
@@ -113,6 +148,11 @@ class Store:
 
     async def handle(self, frame: events.Frame | Disconnected) -> None:
         """Update the state with one event."""
+        if isinstance(frame, events.Hello) and self._stream is not None:
+            self.url = self._stream.url
+        if self.on_access_change is not None and self._may_end_logins(frame):
+            self._access_checked_at = self._clock()
+            await self.on_access_change()
         if isinstance(frame, Disconnected):
             self._disconnect(frame.reason)
             return
@@ -120,8 +160,6 @@ class Store:
         match frame:
             case events.Hello():
                 self.connected = True
-                if self._stream is not None:
-                    self.url = self._stream.url
                 if not frame.resumed:
                     await self._load_history()
             case events.Summary():
@@ -140,8 +178,32 @@ class Store:
 
     @property
     def client(self) -> NodeClient:
-        """The client of the node that is followed."""
-        return self._clients[self.url]
+        """The client of the node that is followed, with the visitor's `credential` and no other."""
+        return self._with_token(self._clients[self.url], credential.get())
+
+    @property
+    def lacks_token(self) -> bool:
+        """Whether the node is locked and refuses the web app itself."""
+        return not self.connected and self.error == TOKEN_NEEDED
+
+    async def access(self, given: str) -> AccessResource:
+        """Ask the node for the rights of a credential. Raises an `AriaClusterError` if it doesn't answer."""
+        try:
+            async with (
+                asyncio.timeout(ACCESS_TIMEOUT_S),
+                self._visitor_check_limit.slot_for(quotas.visitor.get()),
+                self._total_check_limit,
+            ):
+                await self._clients_ready.wait()
+                return await self._access_clients[self.url].with_token(given).access()
+        except (NotReached, TimeoutError):  # the text of `NotReached` has the node's URL, which is not for strangers
+            raise Unavailable("connection.node") from None
+
+    async def login(self, password: str) -> SessionResource:
+        """Return a new session. A wrong password counts against the visitor. Raises like `NodeClient.login`."""
+        visitor = quotas.visitor.get()
+        async with self._login_limit.slot_for(visitor):
+            return await self._own_clients[self.url].login(password, visitor=visitor)
 
     async def is_private(self) -> bool:
         """Return whether the node is a laptop away from home. Ask it, because events lag behind after a suspend."""
@@ -152,7 +214,7 @@ class Store:
             if not 0 <= self._clock() - self._private_at < PRIVATE_MAX_AGE_S:
                 try:
                     async with asyncio.timeout(PRIVATE_TIMEOUT_S):
-                        self._private = (await self.client.cluster()).private
+                        self._private = (await self._own_clients[self.url].cluster()).private
                 except (AriaClusterError, TimeoutError):
                     self._private = node is not None
                 self._private_at = self._clock()
@@ -193,6 +255,18 @@ class Store:
             async with self._batch_limit.slot_for(visitor) if is_batch else nullcontext():
                 yield
 
+    def _may_end_logins(self, frame: events.Frame | Disconnected) -> bool:
+        match frame:
+            case Disconnected():
+                return frame.reason == TOKEN_NEEDED
+            case events.Hello():
+                return True
+            case events.History() if frame.entry.kind in ACCESS_EVENTS:
+                return True
+            case events.Summary() if _access_state(frame.status) != (self.status and _access_state(self.status)):
+                return True
+        return not 0 <= self._clock() - self._access_checked_at < ACCESS_MAX_AGE_S
+
     def _all_watched(self) -> frozenset[str]:
         return frozenset().union(*self._watched.values())
 
@@ -232,12 +306,16 @@ class Store:
         """Events only bring new history entries; read the older ones after a new connection."""
         try:
             async with asyncio.timeout(HISTORY_TIMEOUT_S):
-                entries = await self.client.history(limit=HISTORY_LENGTH)
+                entries = await self._own_clients[self.url].history(limit=HISTORY_LENGTH)
         except (AriaClusterError, TimeoutError) as error:
             log.info("can't read the history", reason=str(error))
             return
         self.history.clear()
         self.history.extend(reversed(entries))
+
+
+def _access_state(status: StatusResource) -> tuple[str, str, int]:
+    return status.cluster.id, status.cluster.mode, status.cluster.access_version
 
 
 class SpeedHistory:

@@ -43,11 +43,15 @@ class RestartTimings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WebApp:
-    """Starts `command` whenever a connection waits on `listener`. The process inherits the socket."""
+    """Starts `command` whenever a connection waits on `listener`. The process inherits the socket. It gets `token` as a line on
+    its standard input, because other users can read a command line."""
 
-    def __init__(self, command: Sequence[str], listener: socket.socket, timings: RestartTimings | None = None) -> None:
+    def __init__(
+        self, command: Sequence[str], listener: socket.socket, timings: RestartTimings | None = None, *, token: str = ""
+    ) -> None:
         self._command = [*command, "--socket", str(listener.fileno())]
         self._listener = listener
+        self._token = token
         self._timings = timings or RestartTimings()
 
     async def run(self) -> None:
@@ -90,7 +94,8 @@ class WebApp:
         except OSError as error:
             return None, error.strerror or str(error)
         log.info("web app started", pid=process.pid)
-        assert process.stderr is not None
+        assert process.stdin is not None and process.stderr is not None
+        process.stdin.write(f"{self._token}\n".encode())
         last: deque[str] = deque(maxlen=LOGGED_LINES)
         try:
             async for line in _lines(process.stderr):

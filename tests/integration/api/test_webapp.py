@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import aiohttp
@@ -81,21 +82,28 @@ async def test_web_app_starts_and_stops_with_its_node(node: Node) -> None:
 
 
 async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTEST_CURRENT_TEST")  # NiceGUI would expect its own test fixtures
-    command = webapp_process.command(urls=["http://127.0.0.1:9"], storage=str(tmp_path / "storage"), idle_timeout_s=0.5)
+    node = Node("node1", tmp_path_factory.mktemp("node"), "test-webapp")
+    command = webapp_process.command(
+        urls=[f"http://{node.address}"], storage=str(tmp_path / "storage"), idle_timeout_s=0.5
+    )
     with socket.create_server(("127.0.0.1", 0)) as listener, capture_logs() as logs:
         port = listener.getsockname()[1]
         socket_url = f"http://127.0.0.1:{port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
-        async with background_tasks(webapp_process.WebApp(command, listener).run()):
+        async with background_tasks(webapp_process.WebApp(command, listener).run()), AsyncExitStack() as running:
+            await node.start("--no-mdns")
+            running.push_async_callback(node.stop)
+            await node.ready()
             async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as tab:
                 await tab.receive_str()
                 with pytest.raises(TimeoutError):  # a silent tab is not closed
                     await tab.receive(timeout=1.5)
             await until(lambda: logs[-1]["event"].startswith("web app stopped"), "it exits", timeout=30)
-            assert (await page(port))[0] == 200
+            await running.aclose()
+            assert (await page(port))[0] == 503, "without a node, nobody can tell whether the cluster is locked"
     assert await asyncio.to_thread(os.listdir) == ["storage"], "it writes nothing to the working folder"
 
 

@@ -49,7 +49,9 @@ def test_css_classes_have_our_prefix(sheet: Path) -> None:
 
 
 def test_css_classes_are_used() -> None:
-    code = "\n".join(path.read_text() for path in [*SCRIPTS, *assets.STATIC.parent.rglob("*.py")])
+    code = "\n".join(
+        path.read_text() for path in [*SCRIPTS, *assets.STATIC.parent.rglob("*.py"), *assets.STATIC.rglob("*.html")]
+    )
     classes = set(re.findall(r"\.(ac-[\w-]+)", "\n".join(sheet.read_text() for sheet in SHEETS)))
     parts = tuple(set(re.findall(r"""(ac-[\w-]+-)['"] \+""", code)) | {f"ac-{name}-" for name in TRANSITIONS})
     assert {name for name in classes if name not in code and not name.startswith(parts)} == set()

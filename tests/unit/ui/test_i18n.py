@@ -20,7 +20,7 @@ PACKAGE = Path(i18n.__file__).parent
 PYTHON = sorted(PACKAGE.rglob("*.py"))
 NODE = [path for package in (ariacluster, ariacluster_node) for path in Path(package.__path__[0]).rglob("*.py")]
 """Modules that make messages for users."""
-SCRIPTS = sorted((PACKAGE / "static" / "js").rglob("*.js"))
+SCRIPTS = sorted([*PACKAGE.glob("static/js/**/*.js"), *PACKAGE.glob("static/html/*.html")])
 ENGLISH = TEXTS["en"]
 ERRORS = {"NotReached"} | {name for name, cls in vars(errors).items() if isinstance(cls, type)}
 

@@ -188,7 +188,7 @@ async def test_cancellation_is_not_lost_while_the_history_is_read(
         await respond.wait()
         return []
 
-    monkeypatch.setattr(store.client, "history", history)
+    monkeypatch.setattr(type(store.client), "history", staticmethod(history))
     hello = events.Hello(node=NamedId("a", "a"), version="0", seq=0, resumed=False)
     handling = asyncio.create_task(store.handle(hello))
     await requested.wait()

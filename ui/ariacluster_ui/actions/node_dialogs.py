@@ -1,4 +1,4 @@
-"""Actions on nodes: drain, set limits, make leader, remove."""
+"""Actions on nodes: invite, drain, set limits, make leader, remove."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import MAX_SLOTS
 from ariacluster.protocol.requests import NodePatch
 from ariacluster.protocol.resources import NodeResource
-from ariacluster_ui.dialog import checkbox_field, open_dialog, radio_field, text_field
+from ariacluster_ui.dialog import checkbox_field, copy_field, open_dialog, radio_field, text_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 
@@ -40,6 +40,13 @@ class NodeActions:
                 await self.make_leader(node)
             case "remove":
                 self.remove(node)
+
+    async def invite(self) -> None:
+        with self._layout.showing_errors():
+            invitation = await self._layout.store.client.invite()
+            fields = [copy_field("command", t("add_machine.copy"), invitation.command)]
+            warnings = [t("add_machine.secret")] if self._layout.tab.credential else []
+            open_dialog(t("add_machine.title"), t("add_machine.text"), fields=fields, warnings=warnings)
 
     async def drain(self, node: NodeResource) -> None:
         client = self._layout.store.client

@@ -17,6 +17,8 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.pages import activity, dashboard, nodes, settings, statistics, task_list, task_page
 
+MODULES = (dashboard, task_list, task_page, nodes, activity, statistics, settings)
+
 
 class Pages(SubPages):
     """The content of a tab: one of the pages, or an error."""
@@ -24,7 +26,7 @@ class Pages(SubPages):
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         routes: dict[str, Callable[..., Any]] = {}
-        for page in (dashboard, task_list, task_page, nodes, activity, statistics, settings):
+        for page in MODULES:
             routes |= page.routes(layout)
         super().__init__(routes)
 

@@ -31,7 +31,8 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 
 def build_all(layout: Layout) -> None:
     layout.start_page(t("nav.nodes"), NODE_STATS, speed=False)
-    NodeCards().on("action", NodeActions(layout).handle)
+    actions = NodeActions(layout)
+    NodeCards().on("action", actions.handle).on("invite", actions.invite)
 
 
 def build_one(layout: Layout, ref: str) -> None:

@@ -1,10 +1,11 @@
-"""`/settings`: the settings of the cluster, and the appearance and language of this browser."""
+"""`/settings`: access to the cluster, its settings, and the appearance and language of this browser."""
 
 from collections.abc import Callable
 from typing import Any
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster_ui.components import SettingsForm
+from ariacluster_ui.actions.access_dialogs import AccessActions
+from ariacluster_ui.components import AccessSettings, SettingsForm
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.settings import STRATEGIES, form_values, parse_form
@@ -17,6 +18,7 @@ def routes(layout: Layout) -> dict[str, Callable[..., Any]]:
 def build(layout: Layout) -> None:
     layout.start_page(t("nav.settings"))
     client = layout.store.client
+    AccessActions(layout, AccessSettings(tokens=[]))
     form = SettingsForm(values=None, strategies=STRATEGIES, error="", errorField=None)
 
     async def load(_: Any = None) -> None:

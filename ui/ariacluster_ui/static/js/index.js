@@ -14,7 +14,7 @@ export { canNotify, completedInBackground, notifies, setNotifies } from "ariaclu
 export { COLORS, NodeChip, absenceOf, isMissing, nodeColor, nodeName } from "ariacluster/nodes/node_chip.js";
 export { preference } from "ariacluster/browser/preferences.js";
 export { sparkline } from "ariacluster/controls/sparkline.js";
-export { dismissToast, loadSnapshot, onMessage, showToast, state } from "ariacluster/state.js";
+export { dismissToast, loadSnapshot, logOut, onMessage, showToast, state } from "ariacluster/state.js";
 export { PALETTES, palette, setTheme } from "ariacluster/browser/theme.js";
 
 window.ariacluster = { format, push, receive, showToast, state };

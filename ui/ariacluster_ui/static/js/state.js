@@ -1,6 +1,7 @@
 // The state of the cluster, shared by all components, and the messages that change it (ariacluster_ui/push.py).
 import { markRaw, reactive, toRaw } from "vue";
 import { url } from "ariacluster/browser/url.js";
+import { t } from "ariacluster/i18n.js";
 
 const SPEED_POINTS = 300;
 const SPEED_UNIT = 10000; // bytes per second, as in push.py
@@ -168,6 +169,7 @@ async function fetchSnapshot() {
   const early = window.AC_SNAPSHOT;
   window.AC_SNAPSHOT = null;
   const response = (await early) || (await fetch(url("/ui/state"), { cache: "no-store" }));
+  reloadIfLoggedOut(response);
   if (!response.ok) throw new Error(`snapshot: HTTP ${response.status}`);
   const snapshot = await response.json();
   const { time, down, up, nodes } = snapshot.speed_history;
@@ -217,6 +219,27 @@ export function watchSocket() {
     state.socketConnected = true;
   });
   socket.on("disconnect", () => disconnect(Date.now()));
+  socket.on("disconnect", checkLogin);
+  socket.on("connect_error", checkLogin);
+}
+
+// -- login
+
+// The server answers the reload with the login form, which leads back to this page.
+function reloadIfLoggedOut(response) {
+  if (response.status === 401) location.reload();
+}
+
+// A WebSocket doesn't tell why it was closed or refused.
+function checkLogin(reason) {
+  if (unloading && !(reason instanceof Error)) return; // the browser closes the socket when the user leaves
+  fetch(url("/ui/state"), { cache: "no-store" }).then(reloadIfLoggedOut, () => {});
+}
+
+export async function logOut() {
+  const response = await fetch(url("/logout"), { method: "POST" }).catch(() => null);
+  if (response?.ok) location.reload();
+  else showToast({ text: t("account.logout_failed"), tone: "error" });
 }
 
 // -- toasts

@@ -1,5 +1,5 @@
 // A modal dialog. The browser keeps the focus inside; Escape cancels. On a phone it slides in from below.
-// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link.
+// Fields: {name, type, label, value, help, options, placeholder}; types: text, password, radio, select, files, checkbox, link, copy.
 import { Icon, copyText, t } from "ariacluster";
 import { FileChoice } from "ariacluster/controls/torrent_file_picker.js";
 
@@ -27,7 +27,9 @@ export default {
   mounted() {
     this.previousFocus = document.activeElement;
     this.$refs.dialog.showModal();
-    const first = this.$refs.dialog.querySelector("input:not([type=radio]), select, input:checked");
+    const first = this.$refs.dialog.querySelector(
+      "input:not([type=radio]), select, input:checked, .ac-copy-field button",
+    );
     (first || (this.danger ? this.$refs.cancel : this.$refs.confirm)).focus(); // a careless Enter must not delete anything
     first?.select?.();
   },
@@ -64,6 +66,8 @@ export default {
         <div v-else-if="f.type === 'link'" class="ac-link-field"><img :src="f.image" :alt="t('task.share.qr')">
           <a class="ac-mono" :href="f.value" target="_blank" rel="noopener">{{ f.value }}</a>
           <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ t(copied ? 'task.copied' : 'task.do.copy_link') }}</button></div>
+        <div v-else-if="f.type === 'copy'" class="ac-copy-field"><code class="ac-code">{{ f.value }}</code>
+          <button type="button" class="ac-button" @click="copy(f.value)"><Icon :name="copied ? 'check' : 'copy'"/>{{ copied ? t('task.copied') : f.label }}</button></div>
         <label v-else-if="f.type === 'checkbox'" class="ac-check"><input type="checkbox" v-model="values[f.name]"><span>{{ f.label }}</span></label>
         <FileChoice v-else-if="f.type === 'files'" :files="f.files" v-model="values[f.name]"/>
         <label v-else-if="f.type === 'select'" class="ac-field"><span>{{ f.label }}</span>

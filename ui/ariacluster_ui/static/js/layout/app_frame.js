@@ -1,5 +1,5 @@
 // The frame around every page: navigation (at the bottom on a phone), connection state, toasts, and shortcuts for all pages.
-import { Icon, dismissToast, format, language, navigate, route, setTheme, state, t, url } from "ariacluster";
+import { Icon, dismissToast, format, language, logOut, navigate, route, setTheme, state, t, url } from "ariacluster";
 import { ConnectionMessage } from "ariacluster/layout/connection_lost.js";
 import { ShortcutsHelp } from "ariacluster/layout/shortcuts_help.js";
 
@@ -43,6 +43,7 @@ export default {
   methods: {
     t,
     url,
+    logOut,
     setTheme,
     dismissToast,
     reportVisibility() {
@@ -114,6 +115,7 @@ export default {
     </nav>
     <div class="ac-sidebar-footer">
       <button class="ac-nav ac-slow" type="button" :aria-pressed="summary.slow_mode ? 'true' : 'false'" :aria-label="t('slow.mode')" :title="slowText" @click="$emit('slow')"><Icon name="gauge"/><span>{{ t('slow.mode') }}</span><small v-if="summary.speed_limit">{{ format.speed(summary.speed_limit) }}</small></button>
+      <button v-if="summary.mode === 'locked'" class="ac-nav" type="button" :title="t('account.log_out')" @click="logOut"><Icon name="log-out"/><span>{{ t('account.log_out') }}</span></button>
       <div class="ac-segments" role="group" :aria-label="t('theme.label')">
         <button v-for="(icon, theme) in themes" :key="theme" type="button" :aria-pressed="state.theme === theme ? 'true' : 'false'"
           :aria-label="t('theme.' + theme)" :title="t('theme.' + theme)" @click="setTheme(theme)"><Icon :name="icon"/></button>

@@ -20,7 +20,7 @@ const MAX_CARDS = 24; // with more nodes, the table is the default
 
 export default {
   components: { Icon, LoadBars, Menu, Slots, SpeedLine },
-  emits: ["action"],
+  emits: ["action", "invite"],
   data: () => ({ state, filters: Object.keys(FILTERS), sorts: Object.keys(SORT_KEYS) }),
   computed: {
     search: () => queryParams().get("q") || "",
@@ -111,6 +111,9 @@ export default {
     </tr></tbody></table></div>
   <div v-if="state.ready && !nodes.length" class="ac-card ac-empty"><Icon name="server"/><b>{{ t(all.length ? 'nodes.none' : 'nodes.empty') }}</b><p>{{ t(all.length ? 'nodes.none_text' : 'nodes.empty_text') }}</p>
     <button v-if="all.length" type="button" class="ac-button" @click="setQuery({q: null, show: null})">{{ t('filter.clear') }}</button></div>
-  <div v-if="all.length === 1" class="ac-card ac-empty"><Icon name="plus"/><b>{{ t('nodes.only_one') }}</b><p>{{ t('nodes.only_one_text') }}</p><code class="ac-code">ariacluster up</code></div>
+  <div v-if="all.length === 1" class="ac-card ac-empty"><Icon name="plus"/><b>{{ t('nodes.only_one') }}</b>
+    <template v-if="state.summary.mode === 'open'"><p>{{ t('nodes.only_one_text') }}</p><code class="ac-code">ariacluster up</code></template>
+    <button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button></div>
+  <p v-else-if="all.length"><button type="button" class="ac-button" @click="$emit('invite')"><Icon name="plus"/>{{ t('add_machine.title') }}</button></p>
 </div>`,
 };

@@ -1,0 +1,122 @@
+"""The owner locks a real node in the browser, and uses everything that a locked cluster offers."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Page, expect
+
+from ariacluster.client.client import NodeClient
+from tests.support import ports
+from tests.support.browser import Watched, chromium, visiting
+from tests.support.nodes import Node
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+
+FIRST, SECOND = "correct horse", "battery stäple"
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    node = Node("nas", tmp_path, "test-login")
+    node.ui_port = ports.free_port()
+    await node.start("--no-mdns")
+    try:
+        await node.ready()
+        yield node
+    finally:
+        await node.stop()
+
+
+async def click(page: Page, button: str) -> None:
+    """Click the last button of that name, which is the one in a dialog if there is one."""
+    await page.get_by_role("button", name=button, exact=True).last.click()
+
+
+async def shows(tab: Watched, heading: str) -> None:
+    await expect(tab.page.get_by_role("heading", name=heading, exact=True)).to_be_visible()
+    assert await tab.violations() == []
+
+
+async def log_in(page: Page, password: str) -> None:
+    await page.locator("[autocomplete=current-password]").fill(password)
+    await click(page, "Log in")
+
+
+async def type_new_password(page: Page, password: str) -> None:
+    await page.get_by_label("New password", exact=True).fill(password)
+    await page.get_by_label("Repeat the new password").fill(password)
+
+
+async def copy(page: Page, button: str) -> str:
+    """Copy the text of a dialog, and close it. Without HTTPS, only pages of localhost can use the clipboard API."""
+    await page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    await page.evaluate("navigator.clipboard.writeText = undefined")
+    await click(page, button)
+    await expect(page.get_by_role("button", name="Copied")).to_be_visible()
+    await click(page, "Close")
+    return str(await page.evaluate("navigator.clipboard.readText()"))
+
+
+async def lock(owner: Watched, node: Node) -> None:
+    page = await owner.open("/settings")
+    await click(page, "Lock the cluster")
+    await shows(owner, "Prove that you are the owner")
+    await page.get_by_label("Owner token").fill(await asyncio.to_thread((node.data / "owner-token").read_text))
+    await click(page, "Continue")
+    await shows(owner, "Check the machines")
+    await expect(page.get_by_role("listitem")).to_contain_text("nas")
+    await page.get_by_label("All of these are mine").check()
+    await type_new_password(page, FIRST)
+    await click(page, "Lock the cluster")
+
+
+async def create_and_revoke_token(owner: Watched, node: Node) -> None:
+    page = owner.page
+    await click(page, "Create token")
+    await page.get_by_role("dialog").get_by_role("textbox").fill("sonarr")
+    await click(page, "Create token")
+    await shows(owner, "Token for sonarr")
+    async with NodeClient(f"http://{node.address}", token=await copy(page, "Copy token")) as program:
+        assert (await program.access()).scope == "downloads"
+        await expect(page.get_by_text(program.token)).to_have_count(0)
+        await shows(owner, "Tokens")
+        await click(page, "Revoke sonarr")
+        await click(page, "Revoke token")
+        await expect(page.get_by_role("list", name="Tokens")).to_have_count(0)
+        assert (await program.access()).scope is None
+
+
+async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
+    url = f"http://127.0.0.1:{node.ui_port}"
+    async with chromium() as browser, visiting(browser, url) as owner, visiting(browser, url, theme="dark") as other:
+        await other.open("/nodes?sort=cpu")
+        await lock(owner, node)
+        await log_in(other.page, "a wrong guess")
+        await expect(other.page.get_by_role("alert")).to_contain_text("password")
+        await shows(other, "Log in")
+        await create_and_revoke_token(owner, node)
+
+        await log_in(other.page, FIRST)
+        await expect(other.page).to_have_url(f"{url}/nodes?sort=cpu")
+        await click(other.page, "Add a machine")
+        await shows(other, "Add a machine")
+        assert f"--join {node.address}/" in await copy(other.page, "Copy command")
+
+        await click(owner.page, "Change password")
+        await shows(owner, "Change password")
+        await owner.page.get_by_label("Current password").fill(FIRST)
+        await type_new_password(owner.page, SECOND)
+        await click(owner.page, "Change password")
+        await expect(owner.page.get_by_role("heading", name="Tokens")).to_be_visible()
+        owner.clean()
+
+        await log_in(other.page, SECOND)
+        await click(other.page, "Log out")
+        await expect(other.page.get_by_role("heading", name="Log in")).to_be_visible()
+        assert await other.page.context.cookies() == []
+
+        await click(owner.page, "Unlock the cluster")
+        await owner.page.get_by_role("dialog").get_by_role("button", name="Unlock").click()
+        await expect(owner.page.get_by_role("button", name="Lock the cluster", exact=True)).to_be_visible()

@@ -1,0 +1,250 @@
+"""The web app of a locked node: every route needs a login, and open tabs and transfers end with it."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import aiohttp
+import pytest
+import pytest_asyncio
+from yarl import URL
+
+from ariacluster.client.client import NodeClient
+from ariacluster.domain.errors import Unauthorized
+from ariacluster.protocol.requests import TaskCreate
+from ariacluster_ui import assets
+from ariacluster_ui.store import Store
+from tests.support import ports, processes
+from tests.support.nodes import PROGRAM, Node
+from tests.support.processes import until
+from tests.support.servers import origin
+from tests.support.ui_visitor import route_patterns
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+PASSWORD = "correct hörse & battery+"
+SOCKET = "/_nicegui_ws/socket.io/?EIO=4&transport="
+BROWSER = {"Accept": "text/html"}
+
+PUBLIC = {
+    "GET /healthz", "GET /login", "POST /logout", "GET /favicon.ico", "GET /manifest.webmanifest",
+    f"GET {assets.STYLE_URL}",
+}  # fmt: skip
+
+Headers = Mapping[str, str]
+
+
+class Answer(NamedTuple):
+    status: int
+    headers: Headers
+    text: str
+
+
+class Site(NamedTuple):
+    """A web app, and the owner's client of its node."""
+
+    url: str
+    http: aiohttp.ClientSession
+    owner: NodeClient
+
+    async def call(self, request: str, headers: Headers | None = None, /, **form: str) -> Answer:
+        method, path = request.split()
+        url = URL(self.url + path, encoded=True)
+        async with self.http.request(
+            method, url, headers=headers, data=form or None, allow_redirects=False
+        ) as response:
+            return Answer(response.status, response.headers, await response.text(errors="replace"))
+
+    async def log_in(self) -> Headers:
+        return cookie_of(await self.call("POST /login", password=PASSWORD))
+
+    async def lock(self) -> None:
+        await self.owner.lock(PASSWORD, (await self.owner.lock_plan()).confirm)
+
+    @asynccontextmanager
+    async def tab(self, headers: Headers) -> AsyncIterator[Any]:
+        """Open a page, and yield its WebSocket once it gets updates."""
+        page = await self.call("GET /", headers)
+        [page_id] = re.findall(r"client_id\W+([0-9a-f-]{36})", page.text)
+        query = f"&client_id={page_id}&implicit_handshake=true&tab_id={page_id}&document_id=1&next_message_id=0"
+        async with self.http.ws_connect(f"{self.url}{SOCKET}websocket{query}", headers=headers) as socket:
+            await socket.send_str("40")
+            while "ariacluster.push" not in await socket.receive_str():
+                pass
+            yield socket
+
+
+def cookie_of(answer: Answer) -> Headers:
+    return {"Cookie": answer.headers["Set-Cookie"].partition(";")[0]}
+
+
+def bearer(token: str) -> Headers:
+    return {"Authorization": f"Bearer {token}"}
+
+
+@pytest.fixture(scope="module")
+def paths() -> list[str]:
+    """A path for every route and page, and some that only look public."""
+    found = [re.sub(r"\{.*?\}", "x", pattern) for pattern in route_patterns()]
+    assert {"/tasks/x", "/ui/uploads", "/_nicegui_ws/x", "/lock"} <= set(found)
+    tricks = ["/login/", "//login", "/login/../ui/state", "/healthz%3F/x", f"{assets.STYLE_URL}/../js/index.js"]
+    return [*found, *tricks, "/favicon.ico", "/unknown", f"{SOCKET}polling", f"{SOCKET}websocket"]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
+    node = Node("private-name", tmp_path_factory.mktemp("login"), "test-login")
+    node.ui_port = ports.free_port()
+    await node.start("--no-mdns")
+    try:
+        await node.ready()
+        token = await asyncio.to_thread((node.data / "owner-token").read_text)
+        async with (
+            aiohttp.ClientSession(connector=aiohttp.TCPConnector(force_close=True)) as http,
+            NodeClient(f"http://{node.address}", token=token.strip()) as owner,
+        ):
+            made = Site(f"http://127.0.0.1:{node.ui_port}", http, owner)
+            await made.lock()
+            yield made
+    finally:
+        await node.stop()
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def large_file(site: Site) -> str:
+    """The path of a file that doesn't fit into the buffers of the sockets."""
+    async with origin.serving() as server:
+        task = await site.owner.submit(TaskCreate(url=server.put("/large", bytes(40_000_000))))
+
+        async def is_completed() -> bool:
+            return (await site.owner.task(task.id)).status == "completed"
+
+        await until(is_completed, "the download is completed", timeout=60)
+    return f"/ui/files/{task.id}/1"
+
+
+async def test_every_route_needs_a_login_or_an_admin_token(site: Site, paths: list[str]) -> None:
+    outdated = await site.log_in()
+    await site.owner.change_password(PASSWORD, old_password=None)
+    logged_out = await site.log_in()
+    await site.call("POST /logout", logged_out)
+    revoked = await site.owner.create_token("revoked", "admin")
+    await site.owner.revoke_token("revoked")
+    downloads = bearer((await site.owner.create_token("downloads")).token)
+    requests = [f"{method} {path}" for path in paths for method in ("GET", "POST")] + ["HEAD /", "PUT /login"]
+    requests.remove("POST /login")  # these guesses would delay the other tests
+
+    for headers in ({}, outdated, logged_out, bearer(revoked.token), downloads):
+        answers = {request: await site.call(request, headers) for request in requests}
+        for request, answer in answers.items():
+            assert "private-name" not in answer.text
+            if request not in PUBLIC:
+                assert answer.status == (403 if headers is downloads else 401), (request, headers)
+                assert answer.headers["Cache-Control"] == "no-store", request
+        for path in paths:
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                await site.http.ws_connect(site.url + path, headers=headers)
+
+    for headers in (await site.log_in(), bearer((await site.owner.create_token("admin", "admin")).token)):
+        for path in paths:
+            assert (await site.call(f"GET {path}", headers)).status in (200, 303, 307, 400, 404, 405), path
+        assert "private-name" in (await site.call("GET /ui/state", headers)).text
+
+
+@pytest.mark.parametrize("cause", ["lock", "password", "logout", "revocation"])
+async def test_tabs_and_transfers_end_with_their_login(site: Site, large_file: str, cause: str) -> None:
+    headers: Headers = {}
+    if cause == "lock":
+        await site.owner.unlock()
+    elif cause == "revocation":
+        headers = bearer((await site.owner.create_token("kiosk", "admin")).token)
+    else:
+        headers = await site.log_in()
+    async with site.tab(headers) as tab, site.http.get(site.url + large_file, headers=headers) as transfer:
+        assert transfer.status == 200
+        match cause:
+            case "lock":
+                await site.lock()
+            case "password":
+                await site.owner.change_password(PASSWORD, old_password=None)
+            case "logout":
+                await site.call("POST /logout", headers)
+            case "revocation":
+                await site.owner.revoke_token("kiosk")
+        await site.owner.submit(TaskCreate(url=f"http://198.51.100.7/{cause}/secret-plan", paused=True))
+        async with asyncio.timeout(10):
+            assert "secret-plan" not in "".join([message.data async for message in tab])
+        with pytest.raises(aiohttp.ClientPayloadError):
+            await transfer.read()
+
+
+async def test_actions_never_use_the_token_of_the_web_app(site: Site) -> None:
+    for store in (Store([site.owner.url], token=site.owner.token), Store([site.owner.url])):
+        with pytest.raises(Unauthorized):
+            await store.client.settings()
+
+
+async def test_wrong_guesses_delay_only_their_visitor(site: Site) -> None:
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.2", 0))) as http:
+        guesses = [await site._replace(http=http).call("POST /login", password="a guess") for _ in range(8)]
+    assert {guess.status for guess in guesses} == {401, 429}
+    await site.log_in()
+
+
+async def test_login_returns_to_the_page_but_never_to_another_host(site: Site) -> None:
+    proxy = {"X-Forwarded-Prefix": "/aria"}
+    location = URL((await site.call("GET /tasks?q=a%26b", BROWSER | proxy)).headers["Location"])
+    assert location.path == "/aria/login"
+    answer = await site.call("POST /login", proxy, password=PASSWORD, next=location.query["next"])
+    assert answer.headers["Location"] == "/aria/tasks?q=a%26b"
+    for target in ("//evil.example", "/\\evil.example", "/\t/evil.example", "https://evil.example", "/\r\nA: b", ""):
+        assert (await site.call("POST /login", cookie_of(answer), next=target)).headers["Location"] == "/"
+
+
+async def test_cookie_is_protected_and_named_after_the_cluster(site: Site) -> None:
+    for scheme in ("http", "https"):
+        answer = await site.call("POST /login", {"X-Forwarded-Proto": scheme}, password=PASSWORD)
+        cookie, *attributes = answer.headers["Set-Cookie"].split("; ")
+        assert {"HttpOnly", "SameSite=lax"} <= set(attributes)
+        assert ("Secure" in attributes) == (scheme == "https")
+        assert (await site.owner.cluster()).id in cookie.partition("=")[0]
+        assert (await site.call("POST /logout", {"Cookie": cookie, "Origin": "http://127.0.0.1:9"})).status == 403
+        assert (await site.call("GET /ui/state", {"Cookie": cookie})).status == 200
+
+
+async def test_visitor_cannot_lock_or_set_a_password_without_proof(site: Site) -> None:
+    new = {"password": "taken over", "repeated": "taken over"}
+    assert (await site.call("POST /password", await site.log_in(), **new)).status in (401, 403)
+    await site.log_in()
+    await site.owner.unlock()
+    confirm = (await site.owner.lock_plan()).confirm
+    for token in ("", "0" * 64, "ä\r\n"):
+        assert (await site.call("POST /lock", owner_token=token, confirm=confirm, **new)).status == 403
+    await site.call("POST /password", **new)
+    assert not (await site.owner.access()).locked
+    await site.lock()
+
+
+async def test_web_app_on_another_machine_needs_a_token(site: Site, tmp_path: Path) -> None:
+    port, login = ports.free_port(), {**await site.log_in(), **BROWSER}
+    remote = site._replace(url=f"http://127.0.0.1:{port}")
+    token = (await site.owner.create_token("remote", "admin")).token
+    options = [f"--url={site.owner.url}", "--host=127.0.0.1", f"--port={port}", f"--storage={tmp_path}"]
+    program = str(PROGRAM.with_name("ariacluster-ui"))
+    app = await processes.start([program, *options], tmp_path, name="app", env={"ARIACLUSTER_TOKEN": token})
+
+    async def shows(text: str) -> bool:
+        try:
+            return text in (await remote.call("GET /ui/state", login)).text
+        except aiohttp.ClientError:
+            return False
+
+    try:
+        await app.wait_until(lambda: shows("private-name"), "it shows the cluster", timeout=60)
+        await site.owner.revoke_token("remote")
+        await app.wait_until(lambda: shows("ariacluster token create"), "it says how to get a token", timeout=30)
+    finally:
+        await app.stop()

@@ -1,0 +1,68 @@
+"""Actions on a locked cluster: create and revoke tokens, and unlock it."""
+
+from typing import Any, get_args
+
+from ariacluster.protocol.access import Scope
+from ariacluster_ui.components import AccessSettings
+from ariacluster_ui.dialog import copy_field, open_dialog, radio_field, text_field
+from ariacluster_ui.i18n import t
+from ariacluster_ui.layout import Layout
+
+SCOPES = get_args(Scope)
+
+
+class AccessActions:
+    """Handles the events of an `AccessSettings`."""
+
+    def __init__(self, layout: Layout, settings: AccessSettings) -> None:
+        self._layout = layout
+        self._settings = settings
+        settings.on("load", self._load_tokens)
+        settings.on("create", self._create_token)
+        settings.on("revoke", lambda event: self._revoke_token(str(event.args)))
+        settings.on("unlock", self._unlock)
+
+    async def _load_tokens(self) -> None:
+        with self._layout.showing_errors():
+            self._settings.props["tokens"] = [
+                {"name": token.name, "scope": token.scope, "created": token.created_at.timestamp()}
+                for token in await self._layout.store.client.tokens()
+            ]
+
+    def _create_token(self) -> None:
+        async def submit(values: dict[str, Any]) -> None:
+            name = str(values.get("name", "")).strip()
+            scope: Scope = "admin" if values.get("scope") == "admin" else "downloads"
+            created = await self._layout.store.client.create_token(name, scope)
+            await self._load_tokens()
+            open_dialog(
+                t("token_list.created", name=name),
+                t("token_list.created_text"),
+                warnings=[t("token_list.shown_once")],
+                fields=[copy_field("token", t("token_list.copy"), created.token)],
+            )
+
+        scopes = [(scope, t(f"token_list.scope.{scope}"), t(f"token_list.scope.{scope}.text")) for scope in SCOPES]
+        fields = [
+            text_field("name", t("token_list.name"), help=t("token_list.name_help"), placeholder="sonarr"),
+            radio_field("scope", t("token_list.scope"), "downloads", scopes),
+        ]
+        open_dialog(t("token_list.create"), action=t("token_list.create"), submit=submit, fields=fields)
+
+    def _revoke_token(self, name: str) -> None:
+        async def submit(_: object) -> None:
+            change = await self._layout.store.client.revoke_token(name)
+            await self._load_tokens()
+            self._layout.toast(t("token_list.revoked", name=name))
+            if change.offline:
+                self._layout.toast(t("account.offline"))
+
+        heading, text = t("token_list.revoke_name", name=name), t("token_list.revoke_text")
+        open_dialog(heading, text, action=t("token_list.revoke"), submit=submit, danger=True)
+
+    def _unlock(self) -> None:
+        async def submit(_: object) -> None:
+            await self._layout.store.client.unlock()
+
+        heading, text = t("account.unlock_title"), t("account.unlock_text")
+        open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True)

@@ -1,0 +1,152 @@
+"""The forms with a password: login, logout, change of password, and locking. They are plain HTML, for password managers."""
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime
+from urllib.parse import parse_qsl
+
+from nicegui import app
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import RedirectResponse, Response
+
+from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, PayloadTooLarge, Unauthorized
+from ariacluster.protocol.host_check import is_https
+from ariacluster_ui.i18n import translate
+from ariacluster_ui.logins import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
+from ariacluster_ui.plain_pages import render
+from ariacluster_ui.store import Store, credential
+
+MAX_FORM_BYTES = 64 * 1024
+"""The page to return to may have a long magnet link in its query."""
+
+SETTINGS = "/settings"
+
+
+class LoginForms:
+    """The handlers of the forms. NiceGUI adds the prefix of a reverse proxy to their redirects."""
+
+    def __init__(self, store: Store, logins: Logins) -> None:
+        self._store = store
+        self._logins = logins
+
+    def add_routes(self) -> None:
+        for path, handler in ((LOGIN, self._login), (PASSWORD, self._password), (LOCK, self._lock)):
+            app.add_api_route(path, handler, methods=["GET", "POST"])
+        app.add_api_route(LOGOUT, self._logout, methods=["POST"])
+
+    async def _login(self, request: Request) -> Response:
+        target = own_path(request.query_params.get("next", ""))
+        try:
+            form = await _read_form(request)
+            target = own_path(form.get("next", target))
+            with suppress(Unauthorized, Forbidden):
+                # A second login would replace the cookie, and logging out would then miss the tabs of the first.
+                await self._logins.check(request)
+                return RedirectResponse(target, 303)
+            if request.method == "POST":
+                return await self._log_in(request, form.get("password", ""), target)
+        except AriaClusterError as error:
+            return render(request, "login", error.status, target=target, error=translate(error.message))
+        return render(request, "login", target=target)
+
+    async def _logout(self, request: Request) -> Response:
+        with suppress(AriaClusterError):  # the cookie goes even if the node doesn't answer
+            if (session := await self._logins.check(request)) and session == self._logins.session_of(request):
+                self._logins.log_out(session)
+        if not (name := self._logins.cookie_name):
+            return Response(status_code=503)
+        response = Response(status_code=204)
+        response.delete_cookie(name, httponly=True)
+        if _is_https(request):
+            response.delete_cookie(SECURE_PREFIX + name, httponly=True, secure=True)
+        return response
+
+    async def _password(self, request: Request) -> Response:
+        if not credential.get():
+            return RedirectResponse(LOCK, 303)
+        if request.method == "GET":
+            return render(request, "password")
+        try:
+            form = await _read_form(request)
+            password = _new_password(form)
+            await self._store.client.change_password(password, old_password=form.get("current", ""))
+            return await self._log_in_again(request, password)
+        except AriaClusterError as error:
+            return render(request, "password", error.status, error=translate(error.message))
+
+    async def _lock(self, request: Request) -> Response:
+        if credential.get():
+            return RedirectResponse(SETTINGS, 303)
+        if request.method == "GET":
+            return self._owner_page(request)
+        try:
+            form = await _read_form(request)
+            token = form.get("owner_token", "").strip()
+            if not (await self._store.access(token)).owner:
+                raise Forbidden("account.not_owner")
+            return await self._lock_as_owner(request, form, token)
+        except AriaClusterError as error:
+            return self._owner_page(request, error.status, translate(error.message))
+
+    def _owner_page(self, request: Request, status: int = 200, error: str = "") -> Response:
+        node = self._store.status.node.name if self._store.status else request.url.hostname
+        return render(request, "owner", status, node=node, is_https=_is_https(request), error=error)
+
+    async def _lock_as_owner(self, request: Request, form: dict[str, str], token: str) -> Response:
+        """Show the members, or lock the cluster if the form confirms them. `token` comes from the visitor."""
+        owner, status, reason = self._store.client.with_token(token), 200, ""
+        if "confirm" in form:
+            try:
+                password = _new_password(form)
+                await owner.lock(password, form["confirm"])
+            except AriaClusterError as error:
+                status, reason = error.status, translate(error.message)
+            else:
+                return await self._log_in_again(request, password)
+        return render(request, "lock", status, plan=await owner.lock_plan(), owner_token=token, error=reason)
+
+    async def _log_in_again(self, request: Request, password: str) -> Response:
+        """End the tabs from before this new password, and give the visitor a session for it."""
+        await self._logins.recheck()
+        try:
+            return await self._log_in(request, password, SETTINGS)
+        except AriaClusterError:  # the password is set, so the old form must not come back
+            return RedirectResponse(LOGIN, 303)
+
+    async def _log_in(self, request: Request, password: str, target: str) -> Response:
+        """Return a redirect with the cookie of a new session."""
+        login, secure = await self._store.login(password), _is_https(request)
+        name = (SECURE_PREFIX if secure else "") + self._logins.cookie_name
+        max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
+        response = RedirectResponse(target, 303)
+        response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)
+        return response
+
+
+def own_path(target: str) -> str:
+    """Return `target` if it is a path on this host, otherwise `/`. Browsers take `//host` and `/\\host` for another host, and
+    ignore tabs and line breaks (WHATWG URL Standard)."""
+    return target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
+
+
+def _is_https(request: Request) -> bool:
+    return is_https(request.scope["scheme"], request.headers)
+
+
+def _new_password(form: dict[str, str]) -> str:
+    if form.get("password") != form.get("repeated"):
+        raise InvalidInput("account.passwords_differ")
+    return form.get("password", "")
+
+
+async def _read_form(request: Request) -> dict[str, str]:
+    """Return the fields of a URL-encoded form; none if it is incomplete. Starlette's parser would accept files of any size."""
+    body = bytearray()
+    try:
+        async for part in request.stream():
+            body += part
+            if len(body) > MAX_FORM_BYTES:
+                raise PayloadTooLarge("account.form_too_large")
+    except ClientDisconnect:
+        return {}
+    return dict(parse_qsl(body.decode(errors="replace")))

@@ -1,0 +1,43 @@
+// Who can use the cluster: the lock, the password, and the tokens of programs.
+import { Icon, format, logOut, state, t, url } from "ariacluster";
+
+export default {
+  components: { Icon },
+  props: { tokens: Array },
+  emits: ["load", "create", "revoke", "unlock"],
+  computed: { mode: () => state.summary.mode },
+  watch: {
+    mode: {
+      immediate: true,
+      handler(mode) {
+        if (mode === "locked") this.$emit("load", null);
+      },
+    },
+  },
+  methods: {
+    t,
+    logOut,
+    dateTime: format.dateTime,
+    // NiceGUI would look for the target of a link among its own pages.
+    openForm: (path) => location.assign(url(path)),
+  },
+  template: `
+<div class="ac-settings">
+  <section v-if="mode === 'open'" class="ac-card ac-section"><div class="ac-section-head"><Icon name="lock-open"/><h2>{{ t('account.title') }}</h2><p>{{ t('settings.open') }}</p></div>
+    <div class="ac-access-actions"><button type="button" class="ac-button" @click="openForm('/lock')"><Icon name="lock"/>{{ t('account.lock') }}</button></div></section>
+  <template v-else-if="mode">
+    <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="lock"/><h2>{{ t('account.title') }}</h2><p>{{ t('settings.locked') }}</p></div>
+      <div class="ac-access-actions">
+        <button type="button" class="ac-button" @click="openForm('/password')"><Icon name="pencil"/>{{ t('account.change_password') }}</button>
+        <button type="button" class="ac-button" @click="logOut"><Icon name="log-out"/>{{ t('account.log_out') }}</button>
+        <button type="button" class="ac-button ac-danger" @click="$emit('unlock')"><Icon name="lock-open"/>{{ t('account.unlock') }}</button></div></section>
+    <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="shield"/><h2>{{ t('token_list.title') }}</h2><p>{{ t('token_list.text') }}</p></div>
+      <div class="ac-access-actions">
+        <ul v-if="tokens.length" class="ac-entries" :aria-label="t('token_list.title')">
+          <li v-for="token in tokens" :key="token.name"><span><b><bdi>{{ token.name }}</bdi></b><small class="ac-muted">{{ dateTime(token.created) }}</small></span>
+            <span :class="['ac-pill', token.scope === 'admin' ? 'ac-tone-warn' : 'ac-tone-accent']">{{ t('token_list.scope.' + token.scope) }}</span>
+            <button type="button" class="ac-icon-button" :title="t('token_list.revoke')" :aria-label="t('token_list.revoke_name', {name: token.name})" @click="$emit('revoke', token.name)"><Icon name="trash-2"/></button></li></ul>
+        <button type="button" class="ac-button" @click="$emit('create')"><Icon name="plus"/>{{ t('token_list.create') }}</button></div></section>
+  </template>
+</div>`,
+};
