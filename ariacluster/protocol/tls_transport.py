@@ -48,13 +48,15 @@ class TlsTransport(asyncio.Transport):
         return b"".join(parts)
 
     def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
-        rest = memoryview(data)
+        rest, records = memoryview(data), []
         while rest and not self.is_closing():
             try:
                 rest = rest[self._tls.write(rest[:SLICE_BYTES]) :]
             except ssl.SSLError:  # a TLS 1.2 client is in the middle of a renegotiation
                 self.abort()
-            self._flush()
+            records.append(self._outgoing.read())
+        if not self.is_closing():
+            self._transport.write(b"".join(records))  # a system call for each slice would send many short packets
 
     def close(self) -> None:
         # `unwrap` raises because the client's `close_notify` is missing. Nobody has to wait for it (RFC 8446, section 6.1).
