@@ -80,9 +80,14 @@ def running() -> list[RunningNode]:
 def owner_token(source: str, address: str, port: int) -> str:
     """Return the token of the node at the other end of a connection from the IP address `source` to `address` and `port`.
     Empty if that is not a node of this user on this machine."""
+    return _find_own_node(source, address, port)[1]
+
+
+def _find_own_node(source: str, address: str, port: int) -> tuple[str, str]:
+    """Return the HTTP URL and the token of that node, or two empty texts. `port` may also be its port for HTTPS."""
     ip = ipaddress.ip_address(address)
     if not ip.is_loopback and source != address:
-        return ""
+        return "", ""
     for file, node in _running().items():
         with contextlib.suppress(OSError, ValueError):
             url = urlsplit(node.url)
@@ -90,8 +95,8 @@ def owner_token(source: str, address: str, port: int) -> str:
             if port in (url.port, node.settings.get("tls_port")) and (
                 node.settings.get("bind") in everywhere or url.hostname == address
             ):
-                return file.with_suffix(".token").read_text()
-    return ""
+                return f"http://{host_port(address, url.port or port)}", file.with_suffix(".token").read_text()
+    return "", ""
 
 
 def owner_access(url: str) -> tuple[str, str]:
@@ -107,8 +112,9 @@ def owner_access(url: str) -> tuple[str, str]:
         with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
             probe.connect(target)  # this sends nothing, but chooses the source address
             address, port = probe.getpeername()[:2]
-            if token := owner_token(probe.getsockname()[0], address, port):
-                return f"http://{host_port(address, port)}", token
+            node_url, token = _find_own_node(probe.getsockname()[0], address, port)
+            if token:
+                return node_url, token
     return url, ""
 
 
