@@ -10,16 +10,18 @@ import socket
 import struct
 import sys
 import time
+from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 import msgspec
-from aiohttp import web
 
 from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.cluster.peer_messages import ReportFrame
 from ariacluster_node.state.commands import Register
+from ariacluster_node.system.peer_tls import Identity, PeerTls
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.support.fakes.site import WELCOME, FakeSite, SiteNode, until
+from tests.support.fakes.site import FakeSite, SiteNode, identity_of, until
+from tests.support.peer_http import Server, served
 
 NODES = 32
 DOWNLOADS = 10
@@ -78,11 +80,10 @@ class BusyNode:
         )
 
 
-def traffic(runner: web.AppRunner) -> tuple[int, int]:
+def traffic(server: Server) -> tuple[int, int]:
     """Return the bytes received and sent on the leader's connections, from Linux's `tcp_info`."""
     came = went = 0
-    assert runner.server
-    for connection in runner.server.connections:
+    for connection in server.limiter._connections:
         assert connection.transport
         info = connection.transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 192)
         acked, received = struct.unpack_from("QQ", info, 120)
@@ -96,13 +97,29 @@ async def measure(way: str, seconds: float) -> Cost:
     site.clock.monotonic = time.monotonic  # type: ignore[method-assign]
     for number in range(NODES):
         name = BusyNode(number).id
-        await site.commit(Register(msgspec.structs.replace(SiteNode(site, "n").me, id=name, name=name)))
-    runner = web.AppRunner(leader.create_app(), access_log=None, handler_cancellation=True, shutdown_timeout=0.2)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
+        await site.commit(
+            Register(
+                msgspec.structs.replace(
+                    SiteNode(site, "n").me, id=name, name=name, certificate=identity_of(name).certificate
+                )
+            )
+        )
+    stack = AsyncExitStack()
+    server = await stack.enter_async_context(served(leader.create_app(), leader.adapters.peer_tls))
     nodes = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "tests.bench.reports", "--nodes", f"127.0.0.1:{runner.addresses[0][1]}", "--way", way
+        sys.executable,
+        "-m",
+        "tests.bench.reports",
+        "--nodes",
+        server.address,
+        "--way",
+        way,
+        stdin=asyncio.subprocess.PIPE,
     )
+    assert nodes.stdin
+    ids = [leader.me.id, *(BusyNode(number).id for number in range(NODES))]
+    nodes.stdin.write(msgspec.json.encode([identity_of(node) for node in ids]))
+    nodes.stdin.close()
     try:
         await until(lambda: len(leader.node_status.reports()) == NODES, within_s=60)
         await asyncio.sleep(SETTLE)
@@ -114,28 +131,29 @@ async def measure(way: str, seconds: float) -> Cost:
             original_update(report)
 
         leader.node_status.update = count  # type: ignore[method-assign]
-        came, went = traffic(runner)
+        came, went = traffic(server)
         cpu, began = time.process_time(), time.monotonic()
         await asyncio.sleep(seconds)
         spent, passed = time.process_time() - cpu, time.monotonic() - began
-        came_now, went_now = traffic(runner)
+        came_now, went_now = traffic(server)
         return Cost(spent / passed, (came_now - came) / passed, (went_now - went) / passed, received / passed)
     finally:
         nodes.kill()
         await nodes.wait()
-        await runner.cleanup()
+        await stack.aclose()
 
 
 async def simulate_nodes(api_address: str, way: str) -> None:
+    leader, *identities = msgspec.json.decode(sys.stdin.read(), type=list[Identity])
     async with asyncio.TaskGroup() as group:
-        for number in range(NODES):
-            group.create_task(send_reports(api_address, BusyNode(number), watching=way != WAYS[0]))
+        for number, peer_tls in enumerate(map(PeerTls, identities)):
+            peer_tls.trust({leader.node_id: leader.certificate})
+            group.create_task(send_reports(api_address, peer_tls, BusyNode(number), watching=way != WAYS[0]))
             await asyncio.sleep(PERIOD / NODES)
 
 
-async def send_reports(api_address: str, node: BusyNode, *, watching: bool) -> None:
-    peers = HttpPeerClient()
-    peers.key = bytes.fromhex(WELCOME.key)
+async def send_reports(api_address: str, peer_tls: PeerTls, node: BusyNode, *, watching: bool) -> None:
+    peers = HttpPeerClient(peer_tls)
     await peers.start()
     async with peers.report_stream(api_address) as stream, asyncio.TaskGroup() as group:
 

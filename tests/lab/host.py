@@ -198,23 +198,25 @@ class Host:
             raise Refused(f"{method} {path} on {self.name}", status, answer)
         return answer
 
-    async def call(self, method: str, path: str, body: Any = None, *, of: "Host | None" = None) -> tuple[int, Any]:
+    async def call(
+        self, method: str, path: str, body: Any = None, *, of: "Host | None" = None, tls: bool = False
+    ) -> tuple[int, Any]:
         """Return the status and JSON of a request from this host to its own node, or to the node of the host `of`."""
         async with (
-            self.session(of) as session,
+            self.session(of, tls=tls) as session,
             session.request(method, path, json=body) as response,
         ):
             return response.status, await response.json(content_type=None)
 
     @contextlib.asynccontextmanager
-    async def session(self, of: "Host | None" = None) -> AsyncIterator[aiohttp.ClientSession]:
-        """Open a session for one connection from this host to its own or another node's API."""
+    async def session(self, of: "Host | None" = None, *, tls: bool = False) -> AsyncIterator[aiohttp.ClientSession]:
+        """Open a session for one connection from this host to its own or another node's API. `tls`: as a node that joins."""
         where = of.address if of else "127.0.0.1"
         ready = [await self.socket("tcp", ipv6=":" in where)]
-        connector = aiohttp.TCPConnector(socket_factory=lambda _: ready.pop(), limit=1)
+        connector = aiohttp.TCPConnector(socket_factory=lambda _: ready.pop(), limit=1, ssl=False)
         try:
             async with aiohttp.ClientSession(
-                f"http://{_bracketed(where)}:{DEFAULT_PORT}",
+                f"{'https' if tls else 'http'}://{_bracketed(where)}:{DEFAULT_PORT}",
                 connector=connector,
                 headers=None if of else await self._as_owner(),
                 timeout=aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S),

@@ -16,6 +16,7 @@ import pytest_asyncio
 
 from ariacluster.protocol.routes import DEFAULT_PORT, DEFAULT_UI_PORT
 from tests.integration.security.test_raft_hostile import client_hello
+from tests.support.peer_http import client_context
 
 from . import available
 from .host import Host, LanOrigin
@@ -269,7 +270,7 @@ async def test_open_node_answers_only_its_own_network() -> None:
                 ran = await host.exec("ip", *words.split())
                 assert ran.code == 0, ran.output
 
-        async def text(port: int, request: bytes, source: str) -> bytes:
+        async def text(port: int, request: bytes, source: str, **tls: Any) -> bytes:
             """Read from the port until it closes, or for one second."""
             sock = await outsider.socket("tcp")
             sock.bind((source, 0))
@@ -278,21 +279,18 @@ async def test_open_node_answers_only_its_own_network() -> None:
             with sock, contextlib.suppress(ConnectionError, TimeoutError):
                 async with asyncio.timeout(5):
                     await loop.sock_connect(sock, (node.address, port))
-                    await loop.sock_sendall(sock, request)
-                    while more := await loop.sock_recv(sock, 65536):
-                        answer += more
+                    reader, writer = await asyncio.open_connection(sock=sock.dup(), **tls)
+                    with contextlib.closing(writer):
+                        writer.write(request)
+                        while more := await reader.read(65536):
+                            answer += more
             return answer
 
         def ask(path: str, method: str = "GET", body: bytes = b"", forwarded: str = "") -> bytes:
             head = f"{method} {path} HTTP/1.1\r\nHost: {node.address}\r\nConnection: close\r\n{forwarded}"
             return f"{head}Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
 
-        request_join = ask(
-            "/peers/join",
-            "POST",
-            b'{"node_id": "eeeeeeeeeeeeeeee", "node_name": "m", "cluster_name": "default", "version": "1", '
-            b'"command_version": 99}',
-        )
+        request_join = ask("/peers/join", "POST", b"{}")
         await routed()
         await node.start("--no-mdns", "--ui")
 
@@ -315,6 +313,9 @@ async def test_open_node_answers_only_its_own_network() -> None:
             answer = await text(port, request, public)
             assert b" 403 " in answer[:15], answer
             assert b"--allow-network" in answer
+        assert b"--allow-network" in await text(
+            DEFAULT_PORT, request_join, public, ssl=client_context(), server_hostname=""
+        )
         handshake = client_hello()
         assert await text(DEFAULT_PORT + 1, handshake, outsider.address)
         assert await text(DEFAULT_PORT + 1, handshake, public) == b""

@@ -125,13 +125,12 @@ async def test_laptop_serves_no_strangers_in_a_cafe_and_returns_home() -> None:
         for path, port in (
             (f"/tasks/{first}/files/0", 8000),
             ("/share/token/name", 8000),
-            ("/peers/proof/1", 8000),
+            ("/peers/location", 8000),
             ("/jsonrpc", ARIA2_RPC),
         ):
             assert await get(stranger, laptop, path, port) == 403, path
-        join = {"node_id": "5" * 16, "node_name": "x", "cluster_name": "default", "version": "9", "command_version": 99}
-        for path, body in (("/peers/join", join), ("/cluster/home", {})):
-            code, refusal = await stranger.call("POST", path, body, of=laptop)
+        for path, tls in (("/peers/join", True), ("/peers/nodes", False), ("/cluster/home", False)):
+            code, refusal = await stranger.call("POST", path, {}, of=laptop, tls=tls)
             assert (code, "home network" in refusal["detail"], laptop.name in str(refusal)) == (403, True, False)
         assert await get(laptop, laptop, "/ui/state", WEB_APP) == 200
         # The web app closes the connections of strangers once, when it learns that the node is private.

@@ -15,8 +15,9 @@ import pytest
 from aiohttp import web
 
 from ariacluster.protocol import routes
-from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS
+from ariacluster_node.api.client_limits import MAX_CLIENT_CONNECTIONS, MAX_STREAMS, ConnectionLimiter, Listener
 from ariacluster_node.system.node_info import NodeInfo
+from tests.support.peer_http import trusting
 
 from . import available
 from .host import Host
@@ -64,15 +65,17 @@ async def service(host: Host, answer: Any = None) -> AsyncIterator[list[str]]:
 
     def accept() -> asyncio.Protocol:
         seen.append("connection")
-        return handlers()
+        return limiter(Listener(listener, peer_tls=peer_tls))
 
     handlers = web.Server(respond, access_log=None)
+    limiter, peer_tls = ConnectionLimiter(handlers), trusting("stranger")
     listener = await host.socket(ipv6=True)
     listener.bind(("::", PORT))
     with contextlib.closing(await asyncio.get_running_loop().create_server(accept, sock=listener)):
         try:
             yield seen
         finally:
+            limiter.close_silent()
             await handlers.shutdown(0.1)
 
 
@@ -147,7 +150,10 @@ async def test_reports_and_join_answers_do_not_lead_to_this_machine() -> None:
             service(alone) as seen_by_one,
             service(joining) as seen_by_other,
             service(
-                stranger, lambda path: reports if path == routes.PEER_NODES else welcome | {"api_addresses": addresses}
+                stranger,
+                lambda path: (
+                    reports if path == routes.PEER_NODES else {"membership": welcome | {"api_addresses": addresses}}
+                ),
             ) as asked,
         ):
             await joining.start("--no-mdns", "--join", f"{stranger.address}:{PORT}")

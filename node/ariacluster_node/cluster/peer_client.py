@@ -245,6 +245,10 @@ class _Reply(NamedTuple):
     source: str
 
 
+class _NotAMember(aiohttp.ClientError):
+    """The server's certificate is not pinned."""
+
+
 class _MemberConnector(aiohttp.TCPConnector):
     """Hands out a connection with mutual TLS only while the server's certificate is that of a member."""
 
@@ -264,7 +268,7 @@ class _MemberConnector(aiohttp.TCPConnector):
             # The handshake also accepts a certificate that a member has signed, and a member that was removed meanwhile.
             if self._peer_tls.member_of(self._certificates[transport]) is None:
                 connection.close()
-                raise ssl.SSLCertVerificationError("not a member")
+                raise _NotAMember
         return connection
 
     def close_removed(self) -> None:
@@ -605,7 +609,7 @@ def _wake_threshold(response: aiohttp.ClientResponse) -> Iterator[Callable[[int]
 
 
 def _no_answer(api_address: str, error: Exception) -> Unavailable:
-    if isinstance(error, ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
+    if isinstance(error, _NotAMember | ssl.SSLCertVerificationError | aiohttp.ServerFingerprintMismatch):
         return Unavailable("peer.wrong_certificate", address=api_address)
     return Unavailable("peer.unreachable", address=api_address, error=str(error) or "client.timed_out")
 

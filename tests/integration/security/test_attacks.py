@@ -19,22 +19,27 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
+from ariacluster.domain.member import Member
 from ariacluster.domain.task import Document, TaskSpec
 from ariacluster.protocol import routes
-from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
-from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership, NodeInfo
 from tests.integration.security.test_raft_hostile import Rogue
-from tests.support import nodes, ports, processes
+from tests.support import locked, nodes, ports, processes
 from tests.support.commands import output_of
 from tests.support.demo import webapp
 from tests.support.fakes.site import identity_of
+from tests.support.joining import join_request
 from tests.support.nodes import Node
+from tests.support.peer_http import peer_client, served, session_as, trusting
 from tests.support.servers.origin import serving
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
+
+MALLORY = "e" * 16
+"""The attacker's node id."""
 
 SLOW = 5_000
 TRAVERSALS = [
@@ -80,21 +85,37 @@ async def raw(port: int, data: bytes, *, wait: float = 3.0) -> bytes:
     return answer
 
 
-async def admitted(node: Node) -> Membership:
-    """Join the open cluster as a stranger. The response contains its key."""
-    outsider = JoinRequest(
-        node_id="e" * 16, node_name="mallory", cluster_name=node.cluster, version="1", command_version=99
+async def join_request_for(node: Node) -> JoinRequest:
+    """Return a valid request of `MALLORY` to this node."""
+    mallory = Member(
+        id=MALLORY,
+        name="mallory",
+        address="127.0.0.1",
+        port=1,
+        raft_address="127.0.0.1:2",
+        certificate=identity_of(MALLORY).certificate,
+        command_version=99,
     )
-    status, known = await node.post(routes.PEER_JOIN, msgspec.to_builtins(outsider))
-    assert status == 200, known
-    return msgspec.convert(known, Membership)
+    secret = locked.SETTINGS["ARIACLUSTER_JOIN_SECRET"] if locked.ENABLED else ""
+    async with peer_client(trusting(MALLORY)) as client:
+        return join_request(
+            mallory, await client.fetch_certificate(node.address), secret=secret, cluster_name=node.cluster
+        )
+
+
+async def admitted(node: Node) -> Membership:
+    """Join the cluster as `MALLORY`. The response contains its key."""
+    request = msgspec.to_builtins(await join_request_for(node))
+    async with session_as("", node.address) as session, session.post(routes.PEER_JOIN, json=request) as response:
+        assert response.status == 200, await response.text()
+        return msgspec.json.decode(await response.read(), type=JoinResponse).membership
 
 
 async def write_to_log(leader: Node, membership: Membership, *commands: Command) -> None:
     """Append commands to the log without validation."""
-    rogue = await Rogue.dials(leader.port + 1, membership.cluster_id, identity_of("e" * 16))
+    rogue = await Rogue.dials(leader.port + 1, membership.cluster_id, identity_of(MALLORY))
     for number, command in enumerate(commands):
-        proposal = Proposal(id=f"{random.getrandbits(64):016x}", at=0, node="e" * 16, commands=(command,))
+        proposal = Proposal(id=f"{random.getrandbits(64):016x}", at=0, node=MALLORY, commands=(command,))
         rogue.send(messages.encode([messages.ForwardProposal(number, b"\0" + log_codec.encode_proposal(proposal))]))
         while not (known := [m for m in await rogue.hears() if isinstance(m, messages.ForwardProposalReply)]):
             continue
@@ -258,7 +279,7 @@ async def test_log_entry_cannot_write_outside_the_download_folder(node: Node, tm
 
 @pytest.mark.parametrize("size", [1, 3], ids=["a node with a stored secret", "a cluster of three"])
 async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> None:
-    """A real successor proves itself with the key of the old cluster."""
+    """A real successor proves itself with the certificate of a member of the old cluster."""
     join_requests: list[JoinRequest] = []
     cluster_id = "5" * 16
     async with nodes.cluster(tmp_path, size) as cluster:
@@ -269,7 +290,7 @@ async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> Non
         before = (await leader.get("/status"))[1]["cluster"]["id"]
         strangers_port = ports.free_ports(2)
         outsider = NodeInfo(
-            node_id="e" * 16,
+            node_id=MALLORY,
             node_name="mallory",
             cluster_name=leader.cluster,
             cluster_id=cluster_id,
@@ -289,19 +310,17 @@ async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> Non
                 key="ab" * 32,
                 peers={},
                 recovered_from=before,
-                proof="ab" * 32,
             )
-            return web.Response(body=msgspec.json.encode(into), content_type="application/json")
+            return web.Response(
+                body=msgspec.json.encode(JoinResponse(into, left_at_version=99)), content_type="application/json"
+            )
 
         async def exchange_nodes(_: web.Request) -> web.Response:
             return web.Response(body=msgspec.json.encode([outsider]), content_type="application/json")
 
         app = web.Application()
         app.add_routes([web.post(routes.PEER_JOIN, membership), web.post(routes.PEER_NODES, exchange_nodes)])
-        runner = web.AppRunner(app, access_log=None)
-        await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", strangers_port).start()
-        try:
+        async with served(app, trusting(MALLORY), strangers_port):
 
             async def judged() -> bool:
                 for node in cluster.nodes:
@@ -310,13 +329,11 @@ async def test_false_successor_is_not_followed(size: int, tmp_path: Path) -> Non
                 return "moved" in known or "has no proof" in known
 
             await processes.until(judged, "the leader has asked the stranger", timeout=30)
-            assert [request_join.from_cluster for request_join in join_requests[:1]] == [before]
+            assert not join_requests
             for node in cluster.nodes:
                 status, known = await node.get("/status")
                 assert (status, known["cluster"]["id"], known["cluster"]["has_quorum"]) == (200, before, True)
             assert (await leader.get(f"/tasks/{task['id']}"))[0] == 200
-        finally:
-            await runner.cleanup()
 
 
 async def test_compressed_and_deeply_nested_bodies_are_refused(node: Node) -> None:
@@ -501,11 +518,14 @@ async def test_tracker_passkey_is_not_shown(node: Node) -> None:
         assert passkey not in answer
 
 
-async def test_proof_of_membership_for_another_address_is_refused(node: Node) -> None:
-    key = bytes.fromhex((await admitted(node)).key)
-    path = routes.PEER_DOCUMENT.format(digest="0" * 64)
-    for address, expected in ((node.address, {404}), ("127.0.0.1:9", {401, 403})):
-        assert (await node.call("GET", path, headers={routes.PEER_KEY: peer_token(key, address)}))[0] in expected
+async def test_removed_member_is_out_although_it_knows_the_cluster_key(node: Node) -> None:
+    await admitted(node)
+    async with session_as(MALLORY, node.address) as session, session.ws_connect(routes.PEER_REPORTS) as reports:
+        status, body = await node.call("DELETE", f"/nodes/{MALLORY}")
+        assert status == 200, body
+        assert (await asyncio.wait_for(reports.receive(), 10)).type is aiohttp.WSMsgType.CLOSED
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await session.get(routes.PEER_LOCATION)
 
 
 async def test_home_folder_is_refused_as_download_folder(tmp_path: Path) -> None:

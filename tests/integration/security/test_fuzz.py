@@ -10,7 +10,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, get_args
 
-import aiohttp
 import msgspec
 import pytest
 import pytest_asyncio
@@ -18,15 +17,16 @@ from structlog.testing import capture_logs
 
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.mdns.records import entry_name, from_txt, to_txt
-from ariacluster_node.cluster.peer_messages import ReportFrame, encode, peer_token
+from ariacluster_node.cluster.peer_messages import ReportFrame, encode
 from ariacluster_node.raft.transport import messages
-from ariacluster_node.system.node_info import JoinRequest, Membership, NodeInfo
+from ariacluster_node.system.node_info import NodeInfo
 from ariacluster_node.system.status_report import Progress, StatusReport
-from tests.integration.security.test_attacks import admitted, serves
+from tests.integration.security.test_attacks import MALLORY, admitted, join_request_for, serves
 from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import nodes
 from tests.support.fakes.site import identity_of
 from tests.support.nodes import Node
+from tests.support.peer_http import session_as
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(150)]
 
@@ -83,7 +83,7 @@ async def test_messages_of_a_hostile_member_do_not_stop_the_consensus(node: Node
     kinds = get_args(messages.Message)
 
     async def talk() -> None:
-        rogue = await Rogue.dials(node.port + 1, membership.cluster_id, identity_of("e" * 16))
+        rogue = await Rogue.dials(node.port + 1, membership.cluster_id, identity_of(MALLORY))
         try:
             for _ in range(20):
                 kind = chance.choice(kinds)
@@ -122,22 +122,26 @@ def _odd(kind: Any, chance: random.Random) -> Any:
 
 async def test_malformed_peer_requests_cause_no_internal_error(node: Node) -> None:
     chance = random.Random(18)
-    join = msgspec.to_builtins(
-        JoinRequest(node_id="e" * 16, node_name="m", cluster_name=node.cluster, version="1", command_version=99)
-    )
+    join = msgspec.to_builtins(await join_request_for(node))
     info = msgspec.to_builtins(
         NodeInfo(node_id="e" * 16, node_name="m", cluster_name=node.cluster, address="127.0.0.1", port=1)
     )
     bodies: list[tuple[str, str, Callable[[], bytes]]] = [
         ("POST", routes.PEER_JOIN, lambda: msgspec.json.encode(with_odd_field(join, chance))),
+        (
+            "POST",
+            routes.PEER_JOIN,
+            lambda: msgspec.json.encode(join | {"member": with_odd_field(join["member"], chance)}),
+        ),
         ("POST", routes.PEER_JOIN, lambda: mutated(msgspec.json.encode(join), chance)),
         ("POST", routes.PEER_NODES, lambda: msgspec.json.encode(with_odd_field(info, chance))),
         ("POST", routes.PEER_NODES, lambda: mutated(msgspec.json.encode(info), chance)),
         ("PUT", routes.PEER_DOCUMENT.format(digest="a" * 64), lambda: chance.randbytes(100)),
         ("GET", f"{routes.PEER_LISTING.format(id='a' * 16)}?kind=partial&version=%ff", lambda: b""),
     ]
-    headers = await _as_member(node)
-    async with aiohttp.ClientSession(f"http://{node.address}", headers=headers) as session:
+    await admitted(node)
+    async with session_as(MALLORY, node.address) as session:
+        session.headers["Content-Type"] = "application/json"
         for _ in range(60):
             for method, path, body in bodies:
                 async with session.request(method, path, data=body()) as response:
@@ -147,8 +151,9 @@ async def test_malformed_peer_requests_cause_no_internal_error(node: Node) -> No
 
 async def test_malformed_heartbeat_only_closes_its_stream(node: Node) -> None:
     chance = random.Random(19)
-    report = encode(ReportFrame(StatusReport(node="e" * 16, tasks={"a" * 16: Progress(attempt=1)}), watching=True))
-    async with aiohttp.ClientSession(f"http://{node.address}", headers=await _as_member(node)) as session:
+    report = encode(ReportFrame(StatusReport(node=MALLORY, tasks={"a" * 16: Progress(attempt=1)}), watching=True))
+    await admitted(node)
+    async with session_as(MALLORY, node.address) as session:
         for _ in range(60):
             async with session.ws_connect(routes.PEER_REPORTS) as socket:
                 with suppress(OSError):
@@ -156,12 +161,6 @@ async def test_malformed_heartbeat_only_closes_its_stream(node: Node) -> None:
                         await socket.send_bytes(mutated(report, chance))
     await serves(node)
     assert "Traceback" not in await node.process.text()
-
-
-async def _as_member(node: Node) -> dict[str, str]:
-    membership: Membership = await admitted(node)
-    token = peer_token(bytes.fromhex(membership.key), node.address)
-    return {routes.PEER_KEY: token, "Content-Type": "application/json"}
 
 
 def test_malformed_announcements_are_ignored() -> None:

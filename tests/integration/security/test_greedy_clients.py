@@ -9,6 +9,7 @@ import json
 import struct
 from collections.abc import AsyncIterator
 from pathlib import Path
+from ssl import SSLContext
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -19,13 +20,13 @@ from yarl import URL
 
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes
-from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui.quotas import CONNECTIONS
 from tests.integration.downloads.test_files import fetch
-from tests.integration.security.test_attacks import admitted
+from tests.integration.security.test_attacks import MALLORY, admitted
 from tests.integration.security.test_odd_input import UPGRADE
 from tests.support import locked, nodes
 from tests.support.demo import webapp
+from tests.support.peer_http import client_context
 from tests.support.processes import until
 from tests.support.servers import origin
 
@@ -54,9 +55,9 @@ class Host(contextlib.ExitStack):
         super().__init__()
         self._address = address
 
-    async def send(self, port: int, text: str = "") -> asyncio.StreamReader:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0))
-        self.callback(writer.close)
+    async def send(self, port: int, text: str = "", tls: SSLContext | None = None) -> asyncio.StreamReader:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(self._address, 0), ssl=tls)
+        self.callback(lambda: writer.transport.abort() if tls else writer.close())
         writer.write(locked.with_token(port, text.encode()))
         return reader
 
@@ -281,16 +282,17 @@ async def test_compressed_uploads_do_not_pile_up_in_memory(kind: str, status: by
 
 
 async def test_sender_of_many_documents_is_refused_alone(site: Site) -> None:
-    token = peer_token(bytes.fromhex((await admitted(site.holder)).key), site.holder.address)
-    head = f"PUT {routes.PEER_DOCUMENT.format(digest='a' * 64)} HTTP/1.1\r\nHost: localhost\r\n{routes.PEER_KEY}: {token}\r\n"
+    await admitted(site.holder)
+    tls = client_context(MALLORY)
+    head = f"PUT {routes.PEER_DOCUMENT.format(digest='a' * 64)} HTTP/1.1\r\nHost: localhost\r\n"
     request = f"{head}Content-Length: {MAX_DOCUMENT}\r\n\r\n{'a' * (MAX_DOCUMENT - 1)}"
     with Host("127.0.0.14") as greedy:
-        reads = [asyncio.create_task((await greedy.send(site.holder.port, request)).readline()) for _ in range(5)]
+        reads = [asyncio.create_task((await greedy.send(site.holder.port, request, tls)).readline()) for _ in range(5)]
         answered, _ = await asyncio.wait(reads, timeout=30, return_when=asyncio.FIRST_COMPLETED)
         for read in reads:
             read.cancel()
         await asyncio.gather(*reads, return_exceptions=True)
-        assert answered
+        assert {read.result()[9:12] for read in answered} == {b"503"}
 
 
 async def test_handled_input_counts_no_longer(site: Site) -> None:

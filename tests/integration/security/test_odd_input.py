@@ -9,6 +9,7 @@ import zipfile
 from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from ssl import SSLContext
 from typing import NamedTuple
 
 import pytest
@@ -18,13 +19,13 @@ from yarl import URL
 
 from ariacluster.protocol import routes
 from ariacluster_node.cluster.peer_client import FilesKind
-from ariacluster_node.cluster.peer_messages import peer_token
 from ariacluster_ui import assets
 from tests.integration.downloads.test_files import fetch
-from tests.integration.security.test_attacks import admitted
+from tests.integration.security.test_attacks import MALLORY, admitted
 from tests.support import locked, nodes
 from tests.support.cli import ariacluster
 from tests.support.demo import webapp
+from tests.support.peer_http import client_context
 from tests.support.servers import origin, torrent
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
@@ -50,7 +51,7 @@ VALUES = [
 HEADERS = [
     "Range", "If-Range", "If-None-Match", "If-Modified-Since", "Accept", "Accept-Language", "Accept-Encoding", "Cookie",
     "Content-Type", "Host", "Origin", "User-Agent", "Upgrade", "Last-Event-ID", "X-Forwarded-Prefix", "X-Forwarded-Host",
-    "Access-Control-Request-Headers", routes.IDEMPOTENCY_KEY, routes.CLIENT, routes.PEER_KEY,
+    "Access-Control-Request-Headers", routes.IDEMPOTENCY_KEY, routes.CLIENT, "Authorization",
 ]  # fmt: skip
 
 UPGRADE = {
@@ -137,7 +138,7 @@ def odd_headers(method: str, path: str) -> Iterator[Request]:
     return ((method, path, {name: value}) for name in HEADERS for value in VALUES)
 
 
-async def internal_errors(port: int, requests: list[Request], **common: bytes) -> list[str]:
+async def internal_errors(port: int, requests: list[Request], tls: SSLContext | None = None) -> list[str]:
     """Return the requests that get status 500 or no response."""
     failed, waiting = [], iter(requests)
 
@@ -148,14 +149,13 @@ async def internal_errors(port: int, requests: list[Request], **common: bytes) -
                 "Host": b"localhost",
                 "Content-Type": b"application/json",
                 "Content-Length": b"%d" % len(body),
-                **common,
                 **odd,
             }
             lines = [
                 f"{method} {target} HTTP/1.1".encode(),
                 *(name.encode() + b": " + value for name, value in headers.items()),
             ]
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls)
             with contextlib.closing(writer):
                 writer.write(locked.with_token(port, b"\r\n".join([*lines, b"", body])))
                 if (await reader.readline())[9:12] in (b"500", b""):
@@ -184,7 +184,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
         requests += [("GET", path, UPGRADE | {name: value}) for name in UPGRADE for value in VALUES]
     failed = await internal_errors(node.port, requests)
 
-    token = peer_token(bytes.fromhex((await admitted(node)).key), site.holder.address)
+    await admitted(site.holder)
     requests = [
         request for method in ("PUT", "GET") for request in odd_requests(method, routes.PEER_DOCUMENT, [], good)
     ]
@@ -200,7 +200,7 @@ async def test_odd_requests_cause_no_internal_error_in_the_api(site: Site) -> No
                 "length": "1",
             }
             requests += odd_requests("GET", f"{path}?{query}", [], good | fields)
-    failed += await internal_errors(site.holder.port, requests, **{routes.PEER_KEY: token.encode()})
+    failed += await internal_errors(site.holder.port, requests, client_context(MALLORY))
     assert not failed, "\n".join(failed)
 
 
