@@ -109,7 +109,7 @@ async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:
         await owner.page.get_by_label("Current password").fill(FIRST)
         await type_new_password(owner.page, SECOND)
         await click(owner.page, "Change password")
-        await expect(owner.page.get_by_role("heading", name="Tokens")).to_be_visible()
+        await expect(owner.page.get_by_text("The new password is set.")).to_be_visible()
         owner.clean()
 
         await log_in(other.page, SECOND)

@@ -50,9 +50,7 @@ class LoginForms:
         return render(request, "login", target=target)
 
     async def _logout(self, request: Request) -> Response:
-        with suppress(AriaClusterError):  # the cookie goes even if the node doesn't answer
-            if (session := await self._logins.check(request)) and session == self._logins.session_of(request):
-                self._logins.log_out(session)
+        await self._logins.log_out(request)
         if not (name := self._logins.cookie_name):
             return Response(status_code=503)
         response = Response(status_code=204)
@@ -109,7 +107,7 @@ class LoginForms:
         """End the tabs from before this new password, and give the visitor a session for it."""
         await self._logins.recheck()
         try:
-            return await self._log_in(request, password, SETTINGS)
+            return await self._log_in(request, password, f"{SETTINGS}?saved=password")
         except AriaClusterError:  # the password is set, so the old form must not come back
             return RedirectResponse(LOGIN, 303)
 

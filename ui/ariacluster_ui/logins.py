@@ -7,7 +7,7 @@ so this module has to protect only what all tabs share: the state of the cluster
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from urllib.parse import quote, urlencode
 
 from starlette.requests import HTTPConnection
@@ -92,7 +92,7 @@ class Logins:
     async def recheck(self) -> None:
         """Ask the node about every credential in use. Without an answer, its tabs and requests end, too."""
         self._rechecks += 1
-        for given in {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}:
+        for given in self._in_use():
             try:
                 access = await self._store.access(given)
                 is_valid = access.scope == "admin" if access.locked else not given
@@ -101,18 +101,25 @@ class Logins:
             if not is_valid:
                 self._end(given)
 
-    def log_out(self, session: str) -> None:
-        """End a session's tabs and requests, and refuse it from now on. Nodes keep no list of sessions."""
-        self._logged_out.append(session)
-        self._end(session)
+    async def log_out(self, request: HTTPConnection) -> None:
+        """End the tabs and requests of the request's cookie, and refuse it from now on. Nodes keep no list of sessions."""
+        known = self._in_use()  # made-up values must not push real ones out of the list
+        with suppress(AriaClusterError):
+            known.add(await self.check(request))
+        if (session := self._session_of(request)) and session in known:
+            self._logged_out.append(session)
+            self._end(session)
 
-    def session_of(self, request: HTTPConnection) -> str:
+    def _in_use(self) -> set[str]:
+        return {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}
+
+    def _session_of(self, request: HTTPConnection) -> str:
         """Return the unchecked value of the request's cookie."""
         return request.cookies.get(SECURE_PREFIX + self.cookie_name) or request.cookies.get(self.cookie_name, "")
 
     def _credential_of(self, request: HTTPConnection) -> str:
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-        given = self.session_of(request) or (token if scheme.lower() == "bearer" else "")
+        given = self._session_of(request) or (token if scheme.lower() == "bearer" else "")
         return "" if given in self._logged_out else given
 
     def _end(self, given: str) -> None:

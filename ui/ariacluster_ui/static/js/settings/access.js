@@ -1,5 +1,5 @@
 // Who can use the cluster: the lock, the password, and the tokens of programs.
-import { Icon, format, logOut, state, t, url } from "ariacluster";
+import { Icon, format, logOut, queryParams, setQuery, showToast, state, t, url } from "ariacluster";
 
 export default {
   components: { Icon },
@@ -13,6 +13,11 @@ export default {
         if (mode === "locked") this.$emit("load", null);
       },
     },
+  },
+  mounted() {
+    if (!queryParams().has("saved")) return;
+    showToast({ text: t("account.password_saved"), tone: "ok" });
+    setQuery({ saved: null });
   },
   methods: {
     t,
