@@ -22,7 +22,7 @@ from ariacluster_node.files.peer_transfers import Bandwidth
 from ariacluster_node.scheduler.speed_share import SpeedShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
-from ariacluster_node.system.machine import Machine
+from ariacluster_node.system.machine import Machine, SystemStats
 from ariacluster_node.system.status_report import StatusReport
 from ariacluster_node.worker.worker import Worker
 
@@ -30,6 +30,9 @@ log = structlog.get_logger()
 
 REPORT_INTERVAL_S = 1.0
 """Seconds between reports."""
+
+IDLE_STATS_REPORTS = 5
+"""An idle node measures its load and free space once for this many reports: measuring costs more than reporting."""
 
 MAX_AGE_S = 2.0
 """Maximum age (s) of the other nodes' reports while they are needed, unless the leader doesn't answer."""
@@ -169,6 +172,9 @@ class Heartbeats:
         self._speed_shares = SpeedShares(replica, node_status, clock)
         self._peak = PeakSpeed()
         self._report: StatusReport | None = None
+        self._stats: SystemStats | None = None
+        self._stats_index = 0  # the log index that was applied at the last report
+        self._idle_reports = 0
         self._follower_streams: set[LeaderStream] = set()
         self._refreshed_at = float("-inf")  # when the last overview arrived
         self._refreshed = asyncio.Condition()  # notified when an overview arrives
@@ -224,8 +230,18 @@ class Heartbeats:
         elif not replica.knows_time.is_set():
             asyncio.get_running_loop().call_later(FIRST_COMPARISON_S, replica.knows_time.set)
 
+    async def _machine_stats(self) -> SystemStats:
+        """Return the machine's load. It may be a few seconds old while nothing happens and nobody watches."""
+        last, index = self._report, self._replica.consensus.status().applied
+        is_busy = last is None or last.tasks or last.copies or last.problem or index != self._stats_index
+        self._stats_index = index
+        self._idle_reports = 0 if is_busy or self._node_status.is_watched else self._idle_reports + 1
+        if self._stats is None or self._idle_reports % IDLE_STATS_REPORTS == 0:
+            self._stats = await self._machine.stats()
+        return self._stats
+
     async def _own_report(self) -> StatusReport:
-        stats = await self._machine.stats()
+        stats = await self._machine_stats()
         totals = self._downloader.totals()
         now = self._clock.monotonic()
         report = StatusReport(

@@ -64,6 +64,19 @@ async def test_report_reaches_leader_with_node_status(site: FakeSite, monkeypatc
     assert (report.disk_free, report.aria2_version) == (node.machine.now.disk_free, "1.37.0")
 
 
+async def test_idle_node_measures_its_disk_less_often_unless_it_is_watched(site: FakeSite) -> None:
+    (node,) = await site.up("a")
+    node.heartbeats._report = StatusReport(node=node.me.id)
+
+    async def reported(free: int) -> int:
+        node.machine.now = msgspec.structs.replace(node.machine.now, disk_free=free)
+        return (await node.heartbeats._own_report()).disk_free
+
+    assert [await reported(free) for free in range(7)] == [0, 0, 0, 0, 0, 5, 5]
+    node.node_status.keep_watching()
+    assert [await reported(free) for free in (7, 8)] == [7, 8]
+
+
 async def test_problem_is_reported_at_once(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
     leader, node = await site.up("ab")
     monkeypatch.setattr(heartbeats_module, "REPORT_INTERVAL_S", 60.0)

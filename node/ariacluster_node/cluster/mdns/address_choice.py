@@ -1,5 +1,6 @@
 """List this machine's addresses, choose those to announce, and choose an address of another node."""
 
+import asyncio
 import contextlib
 import ipaddress
 import socket
@@ -17,6 +18,9 @@ _IPV6_ADDRESSES = Path("/proc/net/if_inet6")
 _TEMPORARY, _FAILED, _DEPRECATED, _TENTATIVE = 0x01, 0x08, 0x20, 0x40
 _UNSTABLE = _TEMPORARY | _FAILED | _DEPRECATED | _TENTATIVE
 """Flags of addresses that are temporary or unusable, and therefore not announced (linux/if_addr.h)."""
+
+_LINK_AND_ADDRESS_EVENTS = 0x001 | 0x010 | 0x100
+"""RTMGRP_LINK, RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR (rtnetlink(7))."""
 
 _MAX_ADDRESSES = 20
 """Limit of announced addresses: they fit into one packet, and Linux lets a socket join this many groups."""
@@ -37,6 +41,43 @@ class Interface(NamedTuple):
     @property
     def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
         return self.address.ip
+
+
+class InterfaceCache:
+    """Keep the result of `list_interfaces` until Linux reports a change. Listing is much of an idle node's work."""
+
+    def __init__(self) -> None:
+        self._events: socket.socket | None = None
+        self._interfaces: list[Interface] | None = None
+
+    async def read(self) -> list[Interface]:
+        """Return the current interfaces. Without netlink, every call lists them."""
+        if self._interfaces is None or self._may_have_changed():
+            self._interfaces = None
+            self._subscribe()  # before listing, so that no change is missed
+            self._interfaces = await asyncio.to_thread(list_interfaces)
+        return self._interfaces
+
+    def close(self) -> None:
+        if self._events is not None:
+            self._events.close()
+            self._events = None
+
+    def _subscribe(self) -> None:
+        """Open a new socket, which discards all earlier events."""
+        self.close()
+        try:
+            self._events = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+            self._events.setblocking(False)
+            self._events.bind((0, _LINK_AND_ADDRESS_EVENTS))
+        except (AttributeError, OSError):  # another system, or a sandbox
+            self.close()
+
+    def _may_have_changed(self) -> bool:
+        try:
+            return self._events is None or bool(self._events.recv(1))
+        except OSError as error:  # ENOBUFS means that events were dropped
+            return not isinstance(error, BlockingIOError)
 
 
 def list_interfaces() -> list[Interface]:

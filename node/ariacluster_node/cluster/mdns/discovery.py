@@ -27,6 +27,7 @@ from ariacluster_node.cluster.mdns.records import (
     host,
     to_service_info,
 )
+from ariacluster_node.system.concurrency import until_next
 from ariacluster_node.system.node_info import NodeInfo
 
 log = structlog.get_logger()
@@ -107,6 +108,7 @@ class ZeroconfDiscovery:
         self._withdrawn = False
         self._own: NodeInfo | None = None
         self._interfaces: list[address_choice.Interface] = []
+        self._interface_cache = address_choice.InterfaceCache()
         self._zeroconf: AsyncZeroconf | None = None
         self._browser: AsyncServiceBrowser | None = None
         self._info: AsyncServiceInfo | None = None
@@ -162,7 +164,7 @@ class ZeroconfDiscovery:
     async def _maintain(self) -> None:
         loop, suspension, queried_at = asyncio.get_running_loop(), SuspendDetector(), 0.0
         while True:
-            await asyncio.sleep(REFRESH_INTERVAL_S)
+            await asyncio.sleep(until_next(REFRESH_INTERVAL_S))
             slept = suspension.seconds(REFRESH_INTERVAL_S)
             if slept:
                 log.info("resumed from suspend", seconds=round(slept))
@@ -177,7 +179,7 @@ class ZeroconfDiscovery:
         """Open the sockets if the network is up now, follow interface changes, and query silent nodes, or all of them."""
         async with self._changing:
             try:
-                interfaces = address_choice.usable(self._bind, await asyncio.to_thread(address_choice.list_interfaces))
+                interfaces = address_choice.usable(self._bind, await self._interface_cache.read())
                 if query_all and self._zeroconf:
                     self._recheck(self._zeroconf.zeroconf)
                 if self._zeroconf is None:
@@ -291,6 +293,7 @@ class ZeroconfDiscovery:
 
     async def _close(self) -> None:
         """Send a goodbye and close the sockets. Idempotent."""
+        self._interface_cache.close()
         zeroconf, self._zeroconf = self._zeroconf, None
         browser, self._browser = self._browser, None
         self._info = None

@@ -2,6 +2,7 @@
 
 import ipaddress
 import socket
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,7 @@ import pytest
 from ariacluster_node.cluster.mdns import address_choice as module
 from ariacluster_node.cluster.mdns.address_choice import (
     Interface,
+    InterfaceCache,
     list_interfaces,
     reachable,
     sending_interfaces,
@@ -174,3 +176,12 @@ def test_temporary_and_misleading_addresses_are_not_announced(monkeypatch: pytes
         ("lan1", "fe80::1/64", 7),
         ("lan2", "fe80::1/64", 8),
     ]
+
+
+async def test_interfaces_are_cached_only_with_netlink(monkeypatch: pytest.MonkeyPatch) -> None:
+    with closing(InterfaceCache()) as cache:
+        # This machine's network may really change between two calls.
+        assert any([await cache.read() is await cache.read() for _ in range(10)])
+    monkeypatch.delattr("socket.AF_NETLINK")
+    with closing(InterfaceCache()) as cache:
+        assert await cache.read() is not await cache.read()
