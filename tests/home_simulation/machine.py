@@ -21,6 +21,7 @@ from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
+from ariacluster_node.system.access import Access
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
@@ -32,6 +33,7 @@ from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
 from tests.support.fakes.site import WELCOME, identity_of
+from tests.support.raft.certificates import certificates_of
 from tests.support.raft.power import Killed, PowerDisk
 
 from .loop import SleepingProcess
@@ -170,8 +172,9 @@ class HomeNode(Node):
             command_version=COMMAND_VERSION,
             folder_marker=self._storage.files.folder,
         )
-        # The first machine creates the log, and has admitted the others.
-        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
+        # The first machine creates the log, and has admitted the others. No state reaches this version, so all stay pinned.
+        access = Access(version=10**9, certificates=certificates_of(other.id for other in self.home.machines.values()))
+        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"}, access=access)
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         self.wiring.replica.knows_time.clear()

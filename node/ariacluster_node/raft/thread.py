@@ -240,6 +240,7 @@ class RaftThread:
             on_connected=lambda peer: self.core.connected(peer),
             on_disconnected=lambda peer: self.core.disconnected(peer),
             on_messages=self._receive,
+            is_member=config.tls.is_member,
         )
         sockets.attach(self.links)
         for node, address in config.addresses.items():

@@ -92,6 +92,9 @@ class PeerTls:
         """Return the id of the member with exactly this certificate, if there is one."""
         return self._members.get(certificate or b"")
 
+    def is_member(self, node_id: str) -> bool:
+        return node_id in self._members.values()
+
     def watch(self, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` after each change of the members, in the thread of `trust`. The returned function ends that."""
         self._watchers.append(callback)

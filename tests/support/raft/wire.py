@@ -166,6 +166,7 @@ class Node:
         self.name = name
         self.host = host
         self.events: list[tuple[str, object]] = []
+        self.removed: set[str] = set()
         self.react: Callable[[str, object], None] = lambda what, about: None
         lan.network.names[host] = name
         lan.network.listeners[f"{host}:{PORT}"] = lambda stream, host: self.links.accepted(stream, host)
@@ -179,6 +180,7 @@ class Node:
             on_connected=lambda peer: self._note("+", peer),
             on_disconnected=lambda peer: self._note("-", peer),
             on_messages=self._note,
+            is_member=lambda node: node not in self.removed,
         )
 
     @property

@@ -84,8 +84,10 @@ class PeerConnections:
         on_connected: Callable[[str], None],
         on_disconnected: Callable[[str], None],
         on_messages: Callable[[str, list[Message]], None],
+        is_member: Callable[[str], bool] = lambda node: True,
     ) -> None:
-        """`port`: where others can dial this node, 0 if nowhere. `clock`: monotonic seconds."""
+        """`port`: where others can dial this node, 0 if nowhere. `clock`: monotonic seconds. `is_member`: whether a
+        node may be dialed. Addresses are also known for removed members and for strangers on the LAN."""
         self.me = me
         self.addresses: dict[str, str] = {}
         self._hello = Hello(VERSION, cluster_id, port)
@@ -95,6 +97,7 @@ class PeerConnections:
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
         self._on_messages = on_messages
+        self._is_member = is_member
         self._serial = 0
         self._serials: dict[PeerConnection, int] = {}  # all open connections, oldest first
         self._unauthenticated: dict[PeerConnection, None] = {}  # those accepted and not authenticated, the oldest first
@@ -191,7 +194,8 @@ class PeerConnections:
                 link.close()
                 self.closed(link, reason, suspect=False)
         for node, peer in list(self._wanted.items()):
-            if peer.attempt is None and now >= peer.due and node not in self._established and node in self.addresses:
+            is_due = peer.attempt is None and now >= peer.due and node not in self._established
+            if is_due and node in self.addresses and self._is_member(node):
                 self._dial(node, peer)
 
     def close(self) -> None:

@@ -213,6 +213,14 @@ def test_unwanted_peer_is_not_dialed(lan: Lan) -> None:
     assert a.links.connected == {"b"}  # the other one may want it
 
 
+def test_removed_member_is_not_dialed(lan: Lan) -> None:
+    a, b = two(lan)
+    a.removed.add("b")
+    b.die()
+    lan.pass_time(10)
+    assert lan.network.dialed == 1
+
+
 def test_all_peers_can_be_wanted(lan: Lan) -> None:
     a, b, c = lan.node("a", A), lan.node("b", B), lan.node("c", C)
     a.links.set_address("b", b.address)
