@@ -59,7 +59,7 @@ def no_sync() -> None:
     File.sync = lambda self: None
 
 
-@mutation("three")
+@mutation("three", first=17)
 def synced_too_early() -> None:
     """The log counts as synced before it is."""
 
@@ -85,7 +85,7 @@ def leader_counts_unsynced_entries() -> None:
     Core._count_own = count_own
 
 
-@mutation("jumbled", first=213)
+@mutation("jumbled", first=22)
 def heartbeats_ack_unsynced_entries() -> None:
     """Heartbeat replies acknowledge unsynced entries."""
 
@@ -110,7 +110,7 @@ def answer_before_the_sync() -> None:
     Core._acknowledge = ack
 
 
-@mutation("three")
+@mutation("three", first=5)
 def vote_in_memory_only() -> None:
     def set_current_term(self: Any, term: int, voted_for: str | None) -> None:
         self._known = State(term, voted_for, self._known.commit)
@@ -118,7 +118,7 @@ def vote_in_memory_only() -> None:
     Wal.setCurrentTerm = set_current_term
 
 
-@mutation("three", first=258)
+@mutation("three", first=332)
 def torn_tail_is_accepted() -> None:
     """A record with a wrong checksum is accepted."""
     module: Any = wal_format
@@ -171,7 +171,7 @@ def append_truncates_later_entries() -> None:
     Core._store_entries = store_entries
 
 
-@mutation("three", first=543)
+@mutation("three", first=157)
 def ack_the_whole_log() -> None:
     """A follower acknowledges entries that the message didn't cover."""
 
@@ -182,7 +182,7 @@ def ack_the_whole_log() -> None:
     Core._acknowledge = ack
 
 
-@mutation("shuffled", first=41)
+@mutation("shuffled")
 def any_snapshot_is_installed() -> None:
     """An outdated snapshot is installed too."""
 
@@ -204,7 +204,7 @@ def any_snapshot_is_installed() -> None:
 # Elections.
 
 
-@mutation("shuffled", 400, first=213)
+@mutation("shuffled", 400)
 def votes_count_twice() -> None:
     """A repeated vote or pre-vote counts for a node that has not voted."""
 
@@ -220,7 +220,7 @@ def votes_count_twice() -> None:
     _replace_receiver(RequestVoteReply, on_vote)
 
 
-@mutation("shuffled", 400, first=213)
+@mutation("shuffled", 400, first=121)
 def votes_of_former_terms_count() -> None:
     def on_vote(self: Any, node: Any, vote: RequestVoteReply) -> None:
         term = self._SyncObj__raftCurrentTerm
@@ -254,7 +254,7 @@ def no_pre_vote_and_no_stickiness() -> None:
     _replace_receiver(RequestVote, on_request_vote)
 
 
-@mutation("members", first=19)
+@mutation("members", first=15)
 def learners_campaign() -> None:
     def may_become_candidate(self: Any) -> bool:
         return bool(self._configurations.latest.voters)
@@ -265,7 +265,7 @@ def learners_campaign() -> None:
 # Leases and reads.
 
 
-@mutation("three", first=326)
+@mutation("three", first=14)
 def lease_kept_after_transfer() -> None:
     def lease(self: Any) -> float:
         given_up, self._given_up = self._given_up, None
@@ -278,7 +278,7 @@ def lease_kept_after_transfer() -> None:
     Core._lease = lease
 
 
-@mutation("three", first=16)
+@mutation("three", first=7)
 def lease_without_a_majority() -> None:
     """A single reply extends the lease."""
 
@@ -290,7 +290,7 @@ def lease_without_a_majority() -> None:
     Core._lease = lease
 
 
-@mutation("three", 400, first=109)
+@mutation("three", 400, first=13)
 def reads_need_no_lease() -> None:
     def safe_index(self: Any) -> int:
         return int(self._SyncObj__raftCommitIndex) if self._isLeader() else 0
@@ -298,7 +298,7 @@ def reads_need_no_lease() -> None:
     Core._safe_index = safe_index
 
 
-@mutation("three", first=20)
+@mutation("three")
 def isolated_leader_stays() -> None:
     """As in stock pysyncobj, an isolated leader stays for 30 s."""
 
@@ -313,7 +313,7 @@ def isolated_leader_stays() -> None:
 # Membership.
 
 
-@mutation("members", first=14)
+@mutation("members")
 def two_changes_at_once() -> None:
     def refusal(old: Any, new: Any, *, commit: int, **rest: Any) -> Any:
         return refused(old, new, commit=10**9, **rest)
@@ -352,7 +352,7 @@ def no_deduplication() -> None:
     ledger.is_known = lambda self, command: False
 
 
-@mutation("shuffled", 400, first=24)
+@mutation("shuffled", 400, first=13)
 def requests_counted_from_zero() -> None:
     """Request ids restart at zero, so a late reply can match another request."""
 
