@@ -134,5 +134,8 @@ class Peers(FakePeerClient):
             end.receive = partial(leader.process.context.copy().run, end.receive)
             yield stream
 
+    async def fetch_certificate(self, api_address: str) -> bytes:
+        return (await self.reach(api_address, 2)).wiring.me.certificate
+
     async def _call(self, name: str, api_address: str) -> Any:
         return (await self.reach(api_address, 2)).wiring
