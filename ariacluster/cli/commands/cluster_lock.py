@@ -95,7 +95,7 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
     ]
     if plan.tokens:
         lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
-    lines.append("These machines keep full access. Remove any other with `ariacluster node rm --force ID`:")
+    lines.append("These machines keep full access. Remove a stranger's with `ariacluster node rm --force ID`:")
     lines += [
         f"  {member.id}  {member.address}  {member.name}{'' if member.online else '  (offline)'}"
         for member in plan.members

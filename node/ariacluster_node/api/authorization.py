@@ -17,6 +17,9 @@ from ariacluster_node.system.access import Lock, accepts
 Conditions = dict[Hashable, Callable[[Lock | None], bool]]
 """The tests that a new lock must pass for a request to continue. The keys keep a WebSocket from adding one per call."""
 
+_LOCK = "lock"
+"""The key of the condition of `end_with_lock`."""
+
 _CONDITIONS: web.RequestKey[Conditions] = web.RequestKey("access_conditions")
 _RUNNING: web.AppKey[dict[int, web.Request]] = web.AppKey("running_requests")
 
@@ -29,7 +32,7 @@ def add_to(app: web.Application) -> None:
     def end_unauthorized() -> None:
         for request in list(app[_RUNNING].values()):
             # A complete write gets its response, because it may be the change itself. The state machine checks it again.
-            if request.method not in ("GET", "HEAD") and request.content.is_eof():
+            if request.method not in ("GET", "HEAD") and request.content.is_eof() and _LOCK not in request[_CONDITIONS]:
                 continue
             if not all(holds(local_node.access.lock) for holds in request[_CONDITIONS].values()):
                 abort_connection(request)
@@ -83,7 +86,7 @@ def act_as(request: web.Request, principal: Principal) -> None:
 def end_with_lock(request: web.Request) -> None:
     """End the request when the cluster is locked, locked again or unlocked."""
     before = request.app[SERVICES].authenticator.lock
-    request[_CONDITIONS]["lock"] = lambda lock: (lock and lock.signing_key) == (before and before.signing_key)
+    request[_CONDITIONS][_LOCK] = lambda lock: (lock and lock.signing_key) == (before and before.signing_key)
 
 
 def _requested_by(request: web.Request, token_name: str) -> str:

@@ -94,6 +94,8 @@ async def events(request: web.Request) -> web.StreamResponse:
 async def _serve_sse(request: web.Request, subscription: Subscription) -> web.StreamResponse:
     response = web.StreamResponse(headers=HEADERS)
     await response.prepare(request)
+    if request.method == "HEAD":
+        return response
     try:
         with contextlib.suppress(EOFError):
             while True:
