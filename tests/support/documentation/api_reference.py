@@ -39,6 +39,19 @@ curl -s localhost:8000/tasks -H 'Content-Type: application/json' \\
   (`--allow-host` adds one; IP addresses and the names of the machine and its node are known),
   requests from other websites, and bodies that are compressed, too large or not JSON.
 
+## Tokens
+
+In a [locked cluster](security.md), send `Authorization: Bearer TOKEN` with a token from `ariacluster token create NAME`.
+[All requests](#all-requests) lists the scope that each one needs; `admin` includes `downloads`.
+
+- 401 means that the token is missing or not valid, and 403 that its scope is too small. `GET /access` shows what yours allows.
+- `POST /login` exchanges the password for a session, which works like an `admin` token for 30 days or until the password
+  changes. After three wrong passwords, your address gets 429 for a time that doubles with each further one.
+- Locking needs the node's owner token (`ariacluster token owner`), and the `confirm` value from `GET /cluster/lock`.
+- A change of the lock returns once every online node enforces it, and names the `offline` ones. Streams and file transfers
+  that are no longer allowed break off.
+- The history shows the token's name in brackets: `cli@laptop 192.168.1.7 [laptop]`.
+
 ## Add a task
 
 `POST /tasks` accepts these fields. Only a link or a file is required.
@@ -127,9 +140,10 @@ handles all of this.
 
 
 def api() -> str:
-    rows = ["| request | description | responses |", "|---|---|---|"]
+    rows = ["| request | description | scope | responses |", "|---|---|---|---|"]
     for path, methods in document()["paths"].items():
         for method, operation in methods.items():
             summary = operation["summary"].replace("|", "\\|")
-            rows.append(f"| `{method.upper()} {path}` | {summary} | {', '.join(operation['responses'])} |")
+            scope = operation["security"][0]["token"][0] if operation["security"] else "public"
+            rows.append(f"| `{method.upper()} {path}` | {summary} | {scope} | {', '.join(operation['responses'])} |")
     return HEAD + "\n".join(rows) + "\n"
