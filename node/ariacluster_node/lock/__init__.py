@@ -1,6 +1,6 @@
 """The cluster's lock: its password, logins and tokens.
 
-Entry points: `authentication.py` tells who sends a request; `service.py` changes the lock.
+Entry point: `service.py` changes the lock; `authentication.py` tells who sends a request.
 
 Invariants:
 - Each node checks credentials by itself, without a leader, against `LocalNode.access`.
