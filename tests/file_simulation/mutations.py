@@ -68,7 +68,7 @@ MUTATIONS = {
         "add rest change_file read rest remove",
     ),
     "block-comparison": Mutation(
-        Transfer._hash, "!= ours", "is None", "wrong bytes were published", "add damage rest copy rest"
+        Transfer._check, "!= ours", "is None", "wrong bytes were published", "add damage rest copy rest"
     ),
     "path-ownership": Mutation(
         Manifests.files_of,
