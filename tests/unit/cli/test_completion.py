@@ -25,7 +25,7 @@ NOBODY = "http://127.0.0.1:1"
 @pytest.fixture
 async def site(site: ServedSite) -> ServedSite:
     await site.add("pi")
-    await site.add("two words")
+    await site.add("two words", node_id="2" * 16)
     await site.put("downloading", "failed", "completed")
     await site.update("alpha", tags={"place": "attic"})
     return site
