@@ -12,7 +12,7 @@ from tests.support import ports
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.nodes import Node
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(240), pytest.mark.own_access]
 
 FIRST, SECOND = "correct horse", "battery stäple"
 

@@ -32,6 +32,7 @@ class Proposal(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     commands: tuple[commands.Command | Shout, ...]
     version: int = 1
     requested_by: str = ""
+    credential: bytes | None = None
 
 
 # Patch before importing anything that is derived from the commands.

@@ -23,7 +23,7 @@ from tests.support.processes import until
 from tests.support.servers import origin
 from tests.support.ui_visitor import route_patterns
 
-pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module"), pytest.mark.own_access]
 
 PASSWORD = "correct hörse & battery+"
 SOCKET = "/_nicegui_ws/socket.io/?EIO=4&transport="
