@@ -97,7 +97,7 @@ class Store:
         self._batch_limit = ConcurrencyLimit(quotas.MAX_CONCURRENT_BATCHES)
         self._clients = {url: NodeClient(url, client="web", quota=self._count_request) for url in self.urls}
         # A client retries for longer once it has reached its node, so each visitor keeps theirs.
-        self._with_token = lru_cache(NodeClient.with_token)
+        self._with_token: Callable[[NodeClient, str], NodeClient] = lru_cache(NodeClient.with_token)
         self._own_clients = {
             url: NodeClient(url, client="web", token=token, as_owner=not token, quota=self._count_request)
             for url in self.urls

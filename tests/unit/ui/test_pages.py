@@ -22,7 +22,7 @@ from tests.support.ui_visitor import Visitor, visit
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[BusySite]:
-    async with busy_site(nodes=2, tasks=0) as site:
+    async with busy_site(nodes=3, tasks=0) as site:
         yield site
 
 

@@ -96,6 +96,9 @@ export const receive = (message) => handlers[message.type]?.(message);
 // The changes of the last second. A gap in the sequence means that some were lost: load everything again.
 export function push(sequence, messages) {
   if (loading) {
+    // There is no snapshot while the node doesn't answer, because it checks every request. The user must see why.
+    const { connected, error, age } = messages.find((message) => message.type === "summary") ?? {};
+    if (connected === false) Object.assign(state.summary, { connected, error, age });
     queue.push([sequence, messages]);
     if (queue.length > MAX_QUEUED) queue.shift();
   } else if (sequence > state.sequence + 1 || !state.ready) {
