@@ -20,12 +20,13 @@ def member_named(name: str) -> Member:
 
 def join_request(member: Member, server_certificate: bytes, *, secret: str = "", **fields: Any) -> JoinRequest:
     """Return a request that is signed by `identity_of` the member. `secret`: an invitation code or the join secret."""
+    fields.setdefault("cluster_name", "default")
     channel = Channel(member.certificate, server_certificate)
     return JoinRequest(
         member=member,
         signature=identity_of(member.id).sign(channel.transcript("request")),
         proof=channel.prove("request", join_key(secret)),
-        **{"cluster_name": "default"} | fields,
+        **fields,
     )
 
 

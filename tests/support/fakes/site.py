@@ -198,6 +198,10 @@ class FakeSite:
                 report = StatusReport(node=self.nodes[name].me.id, disk_free=ROOM, disk_total=ROOM, problem=problem)
                 node.node_status.update(report)
 
+    def changing_voters(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Let the leader change the voters meanwhile, which the removal of a voter needs."""
+        return background_tasks(*(node.voter_changes.run() for node in self.nodes.values()))
+
     def leader(self) -> SiteNode:
         return next(node for node in self.nodes.values() if node.me.id == self.consensus.leader)
 

@@ -71,6 +71,7 @@ async def another(site: FakeSite, name: str, cluster_id: str = OTHER) -> SiteNod
     node.consensus = FakeConsensus(node.replica, cluster=FakeCluster(), me=node.me.id, bootstrap=True)
     await node.consensus.start()
     node.replica.attach(node.consensus)
+    await node.local_node.register()
     assert node.discovery
     await node.discovery.start(node.local_node.announcement())
     return node

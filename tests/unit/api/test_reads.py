@@ -202,7 +202,8 @@ async def test_member_can_be_removed_through_any_node(site: FakeSite, monkeypatc
         refused = await ask("DELETE", "/nodes/m?force=perhaps")
         assert (refused.status, refused.body["field"]) == (400, "force")
         assert leader.me.id in follower.replica.state.members
-        done = await ask("DELETE", "/nodes/m?force=true")
+        async with site.changing_voters():
+            done = await ask("DELETE", "/nodes/m?force=true")
         assert done.status == 200
         assert leader.me.id in done.body["message"]
         assert list(follower.replica.state.members) == [follower.me.id]

@@ -123,10 +123,11 @@ async def test_rm_removes_a_node(site: ServedSite, run: Run) -> None:
     await add_offline(site, "nas", "old")
     refused = await run("node", "rm", "pi")
     assert refused.code == 1 and "pi is online." in refused.err
-    assert (await run("node", "rm", "pi", "--force")).out == f"Node pi ({pi}) removed from the cluster\n"
-    assert (await run("node", "rm", "nas")).code == 0
-    old = site.nodes["old"].me.id
-    done = await run("node", "rm", old, "-o", "json")
+    async with site.changing_voters():
+        assert (await run("node", "rm", "pi", "--force")).out == f"Node pi ({pi}) removed from the cluster\n"
+        assert (await run("node", "rm", "nas")).code == 0
+        old = site.nodes["old"].me.id
+        done = await run("node", "rm", old, "-o", "json")
     assert msgspec.json.decode(done.out) == {"id": old, "message": f"Node old ({old}) removed from the cluster"}
     assert [left.name for left in site.leader().cluster_status.nodes()] == ["alpha"]
     assert (await run("node", "rm", "nobody")).code == 1

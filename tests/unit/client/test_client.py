@@ -48,7 +48,8 @@ async def test_client_returns_typed_resources(site: ServedSite, client: NodeClie
     beta = await site.add("beta")
     with pytest.raises(Conflict):
         await client.remove_node("beta")
-    assert "beta" in await client.remove_node(beta.me.id, force=True)
+    async with site.changing_voters():
+        assert "beta" in await client.remove_node(beta.me.id, force=True)
 
 
 async def test_client_sends_parameters_in_the_body(site: ServedSite, api: ServedApi, client: NodeClient) -> None:

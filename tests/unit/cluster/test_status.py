@@ -1,5 +1,4 @@
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -29,14 +28,6 @@ def node(site: FakeSite) -> SiteNode:
     return site.nodes["m"]
 
 
-@pytest.fixture
-async def voter_changes(site: FakeSite) -> AsyncIterator[None]:
-    running = asyncio.gather(*(node.voter_changes.run() for node in site.nodes.values()))
-    yield
-    running.cancel()
-    await asyncio.gather(running, return_exceptions=True)
-
-
 async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     assert node.node_actions.find(other.me.id).name == node.node_actions.find("n").name == "n"
@@ -48,11 +39,11 @@ async def test_member_is_found_by_id_or_name(site: FakeSite, node: SiteNode) -> 
     assert node.node_actions.find(other.me.id).id == other.me.id
 
 
-@pytest.mark.usefixtures("voter_changes")
 async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode) -> None:
     gone = site.nodes["n"]
     await site.commit(Submit(A, SPEC), Assign(A, 1, gone.me.id, ""))
-    taken = await node.node_actions.remove("n", force=False)
+    async with site.changing_voters():
+        taken = await node.node_actions.remove("n", force=False)
     assert taken.id == gone.me.id
     assert gone.me.id not in node.replica.state.members
     node.node_status.update(StatusReport(node=node.me.id, disk_free=10**12))
@@ -65,28 +56,28 @@ async def test_removed_nodes_tasks_run_elsewhere(site: FakeSite, node: SiteNode)
         await node.node_actions.remove("n", force=False)
 
 
-@pytest.mark.usefixtures("voter_changes")
 async def test_online_node_is_removed_only_by_force(site: FakeSite, node: SiteNode) -> None:
     other = site.nodes["n"]
     node.node_status.update(StatusReport(node=other.me.id))
     with pytest.raises(Conflict, match="--force"):
         await node.node_actions.remove("n", force=False)
     assert other.me.id in node.replica.state.members
-    await node.node_actions.remove("n", force=True)
+    async with site.changing_voters():
+        await node.node_actions.remove("n", force=True)
     assert other.me.id not in node.replica.state.members
 
 
-@pytest.mark.usefixtures("voter_changes")
 async def test_last_node_cannot_be_removed(site: FakeSite, node: SiteNode) -> None:
-    await node.node_actions.remove("n", force=True)
+    async with site.changing_voters():
+        await node.node_actions.remove("n", force=True)
     with pytest.raises(Conflict, match="only node"):
         await node.node_actions.remove("m", force=True)
 
 
-@pytest.mark.usefixtures("voter_changes")
 async def test_follower_can_remove_node(site: FakeSite) -> None:
     follower = site.nodes["n"]
-    await follower.node_actions.remove("m", force=True)
+    async with site.changing_voters():
+        await follower.node_actions.remove("m", force=True)
     assert list(follower.replica.state.members) == [follower.me.id]
 
 
