@@ -66,6 +66,9 @@ REFUSED = {
 NEEDS_SYSTEMD = r"ariacluster service|/etc/ariacluster"
 """Commands that `integration/system/test_service.py` runs."""
 
+ABOUT_THE_LOCK = r"ariacluster (token|cluster (lock|unlock|password|invite))"
+"""Commands that `test_security_guide` runs. The other examples are for an open cluster."""
+
 TASK_STATES = {
     r"task (get|share|copy|verify)|--data": "completed",
     r"task (retry|relink|trust)": "failed",
@@ -236,7 +239,7 @@ async def test_examples_of_the_reference(home: Home) -> None:
     (home.workstation.facts.files / "debian.torrent").write_bytes(torrent.data)
 
     for command in dict.fromkeys(command for page in REFERENCE_PAGES for command in commands_of(page)):
-        if re.search(NEEDS_SYSTEMD, command):
+        if re.search(f"{NEEDS_SYSTEMD}|{ABOUT_THE_LOCK}", command):
             continue
         if "ariacluster task " in command:
             await home.replace_tasks(look_up(TASK_STATES, command) or "downloading")
@@ -256,13 +259,17 @@ async def test_security_guide(home: Home) -> None:
     own_certificate(home.pi.facts.files / "fullchain.pem", "example.org")
     await elsewhere.run("mv fullchain.key privkey.pem")
 
-    for command in commands_of("docs/security.md"):
+    reference = [
+        command for page in REFERENCE_PAGES for command in commands_of(page) if re.search(ABOUT_THE_LOCK, command)
+    ]
+    for command in dict.fromkeys(commands_of("docs/security.md") + reference):
         output = await run_example(elsewhere if command.startswith("ariacluster up") else terminal, command)
         if "cluster invite" in command:
             await run_example(elsewhere, re.findall(r"ariacluster up --join \S+", output)[0])
         if "--tls-cert" in command:
             assert "https://example.org:8080" in output and "https://example.org:8443" in output
-    assert (await home.nas.call("GET", "/tasks"))[0] == 401
+        if "cluster lock" in command:
+            assert "401" in await terminal.run("curl -fsS http://localhost:8000/tasks", 22)
 
 
 def test_every_page_with_commands_is_covered() -> None:

@@ -74,6 +74,7 @@ async def planted(node: Node) -> int:
     return sum(task["name"] == "planted" for task in (await node.get("/tasks"))[1])
 
 
+@pytest.mark.own_access
 async def test_get_changes_nothing_without_a_trusted_origin(tmp_path: Path) -> None:
     async with nodes.cluster(tmp_path, 1) as cluster, redirecting() as evil, aiohttp.ClientSession() as session:
         [node] = cluster.nodes
