@@ -113,7 +113,11 @@ async def test_webhook_cannot_redirect_to_a_node(tmp_path: Path) -> None:
 
 async def test_rpc_port_serves_only_the_rpc(tmp_path: Path) -> None:
     port = ports.free_port()
-    async with nodes.cluster(tmp_path, 1, arguments=["--rpc-port", str(port)]), aiohttp.ClientSession() as session:
+    async with (
+        nodes.cluster(tmp_path, 1, arguments=["--rpc-port", str(port)]) as cluster,
+        aiohttp.ClientSession() as session,
+    ):
+        call = VERSION | {"params": [f"token:{cluster.nodes[0].cluster_token}"]}
         for request in (
             "GET /tasks",
             "GET /",
@@ -127,7 +131,7 @@ async def test_rpc_port_serves_only_the_rpc(tmp_path: Path) -> None:
             async with session.request(method, f"http://127.0.0.1:{port}{path}", allow_redirects=False) as response:
                 assert response.status == 404, request
         for transport in ("post", "jsonp", "socket", "xml"):
-            assert b"enabledFeatures" in await send(session, f"127.0.0.1:{port}", transport, VERSION | {"params": []})
+            assert b"enabledFeatures" in await send(session, f"127.0.0.1:{port}", transport, call)
 
 
 async def test_wrong_secrets_count_per_client(tmp_path: Path) -> None:
@@ -183,6 +187,7 @@ async def test_request_has_one_budget(tmp_path: Path) -> None:
         assert grown < 100 * MIB, "idle connections keep no response"
 
 
+@pytest.mark.own_access
 async def test_node_on_loopback_trusts_nothing_from_the_network(tmp_path: Path) -> None:
     node = Node("nas", tmp_path, "loopback")
     node.ui_port = ports.free_port()
