@@ -106,14 +106,18 @@ async def join(
     except InvalidInput as error:
         raise typer.BadParameter(error.detail, param_hint="HOST") from None
     async with invocation.client() as client, NodeClient(url) as other_client:
-        other, own = await other_client.cluster(), await client.cluster()
-        if other.id == own.id:
+        other, own = await other_client.access(), await client.cluster()
+        if other.cluster_id == own.id:
             invocation.output.note("Both nodes are already in this cluster.")
         else:
-            target = f"cluster {other.id} ({other.name}, {plural(other.members, 'member')})"
+            if other.locked:  # it tells a stranger no more than this
+                target = f"the locked cluster {other.cluster_id} of {other.node.name}"
+            else:
+                details = await other_client.cluster()
+                target = f"cluster {details.id} ({details.name}, {plural(details.members, 'member')})"
             members = _confirm_merge(invocation, own, await client.nodes(), target, yes)
             try:
-                own = await client.merge(other.id, code=code, members=members)
+                own = await client.merge(other.cluster_id, code=code, members=members)
             except NotFound as error:
                 hint = f"{error.detail} If multicast is blocked, start the nodes with `--join {address}`."
                 raise NotFound(hint, field=error.field) from None
