@@ -6,6 +6,7 @@ import concurrent.futures
 import os
 import random
 import socket
+import sys
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -34,6 +35,10 @@ log = structlog.get_logger()
 
 SLICE_S = 0.005
 """Longest time that callbacks may hold the loop, so that a replay of thousands of entries does not starve the API."""
+
+SWITCH_INTERVAL_S = 0.001
+"""How long a thread waits before it demands the GIL. TLS releases the GIL for each record of 16 KiB, so with Python's 5 ms,
+a busy event loop could delay a full frame for almost an election timeout."""
 
 Call = Callable[[], "asyncio.Future[Any] | None"]
 
@@ -147,6 +152,7 @@ class RaftThread:
 
     async def start(self) -> None:
         """Open the log and start Raft. Raises `StartFailed` or disk errors. Cleans up if it is cancelled."""
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
         self._thread.start()
         started = asyncio.wrap_future(self._started)
         try:
