@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
-from functools import cached_property, partial
+from functools import partial
 
 import msgspec
 from cryptography import x509
@@ -105,12 +105,11 @@ class PeerTls:
         """The context for the next outgoing connection."""
         return self._current_context(is_server=False)
 
-    @cached_property
+    @property
     def server_context(self) -> ssl.SSLContext:
-        """The context for all incoming connections. Each handshake switches to the current members."""
-        context = self._create_context(is_server=True)
-        context.sni_callback = lambda tls, *_: setattr(tls, "context", self._current_context(is_server=True))
-        return context
+        """The context for the next incoming connection."""
+        # With one context and an `sni_callback`, Python would print a traceback for each invalid server name.
+        return self._current_context(is_server=True)
 
     def _current_context(self, *, is_server: bool) -> ssl.SSLContext:
         contexts = self._contexts  # if `trust` runs meanwhile, the outdated context must not be kept

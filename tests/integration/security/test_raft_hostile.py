@@ -189,7 +189,7 @@ def client_hello() -> bytes:
     """Return the first message of a TLS handshake."""
     outgoing = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
-        presenting(None).wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+        presenting(None).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="node.example").do_handshake()
     return outgoing.read()
 
 
@@ -349,10 +349,12 @@ async def test_removed_member_is_out_although_it_names_another_id(node: Watched)
 async def test_unfinished_tls_handshakes_are_limited_in_number_and_time(node: Watched) -> None:
     process = psutil.Process(node.process.pid)
     before = process.num_fds()
-    stalled = [await send_raw(node, client_hello()) for _ in range(MAX_UNAUTHENTICATED + 40)]
+    hello = client_hello().replace(b"example", b"ex\xffmple")  # Python can't decode this server name
+    stalled = [await send_raw(node, hello) for _ in range(MAX_UNAUTHENTICATED + 40)]
     assert await is_greeted(node, presenting(identity_of("b")))
     assert process.num_fds() <= before + MAX_UNAUTHENTICATED
     await asyncio.gather(*map(is_closed, stalled))
+    assert "Traceback" not in await node.process.text()
 
 
 async def test_invalid_message_closes_only_its_connection(node: Watched) -> None:
