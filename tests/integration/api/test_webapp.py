@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from ariacluster_node.system import webapp_process
 from ariacluster_node.system.lifecycle import background_tasks
 from tests.integration.files.steps import edit
-from tests.support import ports
+from tests.support import locked, ports
 from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers import nginx
@@ -93,10 +93,13 @@ async def test_web_app_exits_after_last_visitor_and_starts_for_the_next(
     with socket.create_server(("127.0.0.1", 0)) as listener, capture_logs() as logs:
         port = listener.getsockname()[1]
         socket_url = f"http://127.0.0.1:{port}/_nicegui_ws/socket.io/?EIO=4&transport=websocket"
-        async with background_tasks(webapp_process.WebApp(command, listener).run()), AsyncExitStack() as running:
+        async with AsyncExitStack() as stack, AsyncExitStack() as running:
             await node.start("--no-mdns")
             running.push_async_callback(node.stop)
             await node.ready()
+            web_app = webapp_process.WebApp(command, listener, token=node.token)
+            await stack.enter_async_context(background_tasks(web_app.run()))
+            locked.tokens[port] = lambda: node.token
             async with aiohttp.ClientSession() as session, session.ws_connect(socket_url) as tab:
                 await tab.receive_str()
                 with pytest.raises(TimeoutError):  # a silent tab is not closed
