@@ -53,6 +53,8 @@ def _logged_in() -> Iterator[None]:
 def _own_runtime_folder(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep programs under test from finding nodes of other tests, or of this machine."""
     os.environ["XDG_RUNTIME_DIR"] = str(tmp_path_factory.mktemp("runtime"))
+    os.environ["XDG_DATA_HOME"] = str(tmp_path_factory.mktemp("data"))
+    os.environ.pop("ARIACLUSTER_DATA", None)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -27,8 +27,9 @@ from ariacluster.cli.tables_and_bars import (
     task_state,
 )
 from ariacluster.cli.task_view import locations, next_steps, obstacles, reason_text
-from ariacluster.cli.task_watch import View, Watch, follow, is_finished
+from ariacluster.cli.task_watch import NO_FAILOVER, View, Watch, follow, is_finished
 from ariacluster.client.client import NodeClient
+from ariacluster.messages import to_text
 from ariacluster.protocol.resources import TaskResource
 
 SMOOTHING = 0.25
@@ -98,7 +99,7 @@ class LinesView(RecordsView):
         self._output.sentence(Text(f"{task.id}  - removed      {plain(task.name)}"))
 
     def draw(self, watch: Watch, problem: str) -> None:
-        if bool(problem) != bool(self._problem):
+        if bool(problem) != bool(self._problem) or (problem != self._problem and problem == to_text(NO_FAILOVER)):
             self._output.note(f"reconnecting… {problem}" if problem else "connected again")
         self._problem = problem
 

@@ -25,7 +25,7 @@ from ariacluster.cli.progress_view import progress_rows
 from ariacluster.cli.safe_text import elide, plain
 from ariacluster.cli.tables_and_bars import LEADER, NODE_ICONS, UNKNOWN_ICON, Cell, Column, slots, sparkline, table
 from ariacluster.client.client import NodeClient, node_urls
-from ariacluster.client.events import Disconnected, EventStream, raise_if_locked_out
+from ariacluster.client.events import Disconnected, EventStream, check_refusal
 from ariacluster.messages import to_text
 from ariacluster.protocol.events import PERIOD, Frame, Hello, History, Nodes, Summary
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
@@ -110,8 +110,7 @@ async def keep_updated(state: DashboardState, client: NodeClient, changed: async
         as_owner=True,
     ) as stream:
         async for frame in stream:
-            await raise_if_locked_out(client, frame)
-            state.apply(frame)
+            state.apply(await check_refusal(client, frame))
             changed.set()
 
 

@@ -11,6 +11,7 @@ from typing import Protocol
 from ariacluster.client.client import NodeClient, node_urls
 from ariacluster.domain.errors import AriaClusterError, Unauthorized
 from ariacluster.domain.task import FINAL, UNFINISHED_STATES, TaskState
+from ariacluster.messages import to_text
 from ariacluster.protocol.resources import TaskResource
 
 POLL_INTERVAL_S = 0.5
@@ -27,6 +28,8 @@ MAX_OUTAGE_S = 300.0
 
 MAX_MISSES = 4
 """Responses without a task before it counts as removed: a node that was just restarted may lag behind."""
+
+NO_FAILOVER = "auth.no_failover"
 
 FINAL_STATES = frozenset(state.value for state in FINAL)
 ACTIVE_STATES = tuple(state for state in UNFINISHED_STATES if state != TaskState.PAUSED)
@@ -174,7 +177,9 @@ async def follow(client: NodeClient, watch: Watch, view: View) -> None:
             except AriaClusterError as error:
                 if not watch.may_pass(error) or not watch.tasks or time.monotonic() - last_response > MAX_OUTAGE_S:
                     raise
-                problem = error.detail
+                # The nodes are tried in turn, so the latest error would hide the one that the user can do something about.
+                is_refused = isinstance(error, Unauthorized) or problem == to_text(NO_FAILOVER)
+                problem = to_text(NO_FAILOVER) if is_refused else error.detail
                 watch.use_next_node()
             else:
                 last_response, problem = time.monotonic(), ""

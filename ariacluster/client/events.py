@@ -189,13 +189,17 @@ class EventStream:
             await socket.close()
 
 
-async def raise_if_locked_out(client: NodeClient, frame: Frame | Disconnected) -> None:
-    """Raise `Unauthorized` if a node has refused the stream, and the client's own node refuses it, too. Another node's
-    refusal proves nothing, because an owner token is valid at one node only."""
+async def check_refusal(client: NodeClient, frame: Frame | Disconnected) -> Frame | Disconnected:
+    """Return the frame to show. Raises `Unauthorized` if a node has refused the stream, and the client's own node refuses it,
+    too. Another node's refusal proves nothing, because an owner token is valid at one node only."""
     if frame == Disconnected(TOKEN_NEEDED):
         with suppress(NotReached):
-            if (await client.access()).scope is None:
-                raise Unauthorized(TOKEN_NEEDED)
+            # A new client gives up at once if the node is down, whereas `client` would retry until its deadline.
+            async with NodeClient(client.url, deadline=CONNECT_TIMEOUT_S, token=client.token, as_owner=True) as probe:
+                if (await probe.access()).scope is None:
+                    raise Unauthorized(TOKEN_NEEDED)
+        return Disconnected("auth.no_failover")
+    return frame
 
 
 def _now() -> float:

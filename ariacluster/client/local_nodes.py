@@ -1,7 +1,7 @@
 """The nodes that run on this machine, so that programs find them on any port.
 
 Each node writes a file into a runtime folder and removes it when it stops. A second file has the owner's token, and only
-the node's user can read it.
+the node's user can read it. The data folder has both, too, for programs that don't see the same runtime folder.
 """
 
 import contextlib
@@ -15,11 +15,15 @@ from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 import msgspec
+import platformdirs
 
 from ariacluster.domain.member import host_port
 
 SERVICE_FOLDER = Path("/run/ariacluster")
 """Runtime folder of the systemd service; only root can create it."""
+
+NODE_FILE, TOKEN_FILE = "running.json", "owner-token"
+"""Their names in the data folder."""
 
 
 class RunningNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +54,17 @@ def registered(node: RunningNode, owner_token: str = "") -> Iterator[None]:
         for path in (file, file.with_suffix(".token")):
             with contextlib.suppress(OSError):
                 path.unlink()
+
+
+@contextlib.contextmanager
+def registered_in(data_folder: Path, node: RunningNode, owner_token: str) -> Iterator[None]:
+    """Let programs find the node through its data folder, which must have the token in `TOKEN_FILE`."""
+    with contextlib.suppress(OSError):
+        (data_folder / NODE_FILE).touch(0o600)
+        (data_folder / NODE_FILE).write_bytes(msgspec.json.encode(node))
+    # The files outlive a reboot, and may be those of a container. Only the mark shows that the port here is this node's.
+    with marked(owner_token, urlsplit(node.url).port or 0):
+        yield
 
 
 @contextlib.contextmanager
@@ -88,14 +103,14 @@ def _find_own_node(source: str, address: str, port: int) -> tuple[str, str]:
     ip = ipaddress.ip_address(address)
     if not ip.is_loopback and source != address:
         return "", ""
-    for file, node in _running().items():
+    for token_file, node in _running().items():
         with contextlib.suppress(OSError, ValueError):
             url = urlsplit(node.url)
             everywhere = ("::", "0.0.0.0") if ip.version == 4 else ("::",)
             if port in (url.port, node.settings.get("tls_port")) and (
                 node.settings.get("bind") in everywhere or url.hostname == address
             ):
-                return f"http://{host_port(address, url.port or port)}", file.with_suffix(".token").read_text()
+                return f"http://{host_port(address, url.port or port)}", token_file.read_text()
     return "", ""
 
 
@@ -119,6 +134,7 @@ def owner_access(url: str) -> tuple[str, str]:
 
 
 def _running() -> dict[Path, RunningNode]:
+    """Return the nodes by the file that has their token."""
     found: dict[Path, RunningNode] = {}
     # A cron job lacks the variable, but needs the owner token of a node that was started in a login session.
     session_folder = Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.getuid()}", "ariacluster")
@@ -126,7 +142,12 @@ def _running() -> dict[Path, RunningNode]:
         with contextlib.suppress(OSError):
             if folder != SERVICE_FOLDER and folder.stat().st_uid != os.getuid():
                 continue  # in /tmp, somebody else may have created it
-            found |= {file: node for file in folder.glob("*.json") if (node := _read(file))}
+            found |= {file.with_suffix(".token"): node for file in folder.glob("*.json") if (node := _read(file))}
+    with contextlib.suppress(OSError, ValueError, RuntimeError):
+        data = Path(os.environ.get("ARIACLUSTER_DATA") or platformdirs.user_data_dir("ariacluster")).expanduser()
+        node = _read(data / NODE_FILE)
+        if node and is_marked((data / TOKEN_FILE).read_text(), urlsplit(node.url).port or 0):
+            return {data / TOKEN_FILE: node} | {file: other for file, other in found.items() if other != node}
     return found
 
 

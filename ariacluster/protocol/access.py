@@ -1,5 +1,6 @@
 """Requests and resources of the lock: the password, logins and tokens."""
 
+import hmac
 from datetime import datetime
 from typing import Annotated, Literal
 
@@ -23,6 +24,11 @@ def check_new_password(password: str) -> None:
     """Raise `InvalidInput` if the password is too short or too long, or can't be entered in a login form."""
     if not (MIN_PASSWORD_CHARS <= len(password) <= MAX_PASSWORD_CHARS and password.isprintable()):
         raise InvalidInput("auth.invalid_password", least=MIN_PASSWORD_CHARS, most=MAX_PASSWORD_CHARS, field="password")
+
+
+def ownership_proof(owner_token: str) -> str:
+    """Return a token that can lock an open cluster, and is invalid in a locked one. It may travel without HTTPS."""
+    return hmac.digest(owner_token.encode(), b"ownership proof", "sha256").hex()
 
 
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -57,7 +63,8 @@ class TokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 class AccessResource(msgspec.Struct, frozen=True, kw_only=True):
     """The rights of the request's credential. `scope`: null if it has none; everybody has `admin` in an open cluster.
-    `owner`: it is the owner token of this node. The other fields are those that it announces to everybody."""
+    `owner`: it is the owner token of this node or, while the cluster is open, the output of `ariacluster token owner`.
+    The other fields are those that the node announces to everybody."""
 
     locked: bool
     scope: Scope | None

@@ -305,7 +305,9 @@ class Node:
             client_limits.running_server(app, api, *rpc_sockets, *self._https_listeners)
         )
         self._wiring.home_networks.on_private = server.close_remote
-        self._cleanup.enter_context(local_nodes.registered(self._running_node(), self._wiring.services.owner_token))
+        node, token = self._running_node(), self._wiring.services.owner_token
+        self._cleanup.enter_context(local_nodes.registered(node, token))
+        self._cleanup.enter_context(local_nodes.registered_in(self._data_folder.path, node, token))
 
     def _create_guard(self) -> RequestGuard:
         settings = self._settings

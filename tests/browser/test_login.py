@@ -8,6 +8,7 @@ import pytest
 from playwright.async_api import Page, expect
 
 from ariacluster.client.client import NodeClient
+from ariacluster.protocol.access import ownership_proof
 from tests.support import ports
 from tests.support.browser import Watched, chromium, visiting
 from tests.support.nodes import Node
@@ -63,7 +64,8 @@ async def lock(owner: Watched, node: Node) -> None:
     page = await owner.open("/settings")
     await click(page, "Lock the cluster")
     await shows(owner, "Prove that you are the owner")
-    await page.get_by_label("Owner token").fill(await asyncio.to_thread((node.data / "owner-token").read_text))
+    token = await asyncio.to_thread((node.data / "owner-token").read_text)
+    await page.get_by_label("Proof of ownership").fill(ownership_proof(token))
     await click(page, "Continue")
     await shows(owner, "Check the machines")
     await expect(page.get_by_role("listitem")).to_contain_text("nas")
@@ -86,6 +88,9 @@ async def create_and_revoke_token(owner: Watched, node: Node) -> None:
         await click(page, "Revoke token")
         await expect(page.get_by_role("list", name="Tokens")).to_have_count(0)
         assert (await program.access()).scope is None
+    async with NodeClient(f"http://{node.address}", as_owner=True) as elsewhere:
+        await elsewhere.create_token("radarr")
+    await expect(page.get_by_role("list", name="Tokens")).to_contain_text("radarr")
 
 
 async def test_owner_locks_uses_and_unlocks_the_cluster(node: Node) -> None:

@@ -1,6 +1,7 @@
 """The forms with a password: login, logout, change of password, and locking. They are plain HTML, for password managers."""
 
 import re
+from collections.abc import Awaitable
 from contextlib import suppress
 from datetime import UTC, datetime
 from urllib.parse import parse_qsl
@@ -9,9 +10,17 @@ from nicegui import app
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 
-from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, PayloadTooLarge, Unauthorized
+from ariacluster.domain.errors import (
+    AriaClusterError,
+    Forbidden,
+    InvalidInput,
+    PayloadTooLarge,
+    Unauthorized,
+    UnknownOutcome,
+)
+from ariacluster.protocol.access import AccessChangeResource
 from ariacluster.protocol.host_check import is_https
-from ariacluster_ui.i18n import translate
+from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.logins import LOCK, LOGIN, LOGOUT, PASSWORD, SECURE_PREFIX, Logins
 from ariacluster_ui.plain_pages import render
 from ariacluster_ui.store import Store, credential
@@ -44,7 +53,7 @@ class LoginForms:
                 await self._logins.check(request)
                 return RedirectResponse(target, 303)
             if request.method == "POST":
-                return await self._log_in(request, form.get("password", ""), target)
+                return await self._log_in(request, form.get("password", ""), RedirectResponse(target, 303))
         except AriaClusterError as error:
             return render(request, "login", error.status, target=target, error=translate(error.message))
         return render(request, "login", target=target)
@@ -67,8 +76,8 @@ class LoginForms:
         try:
             form = await _read_form(request)
             password = _new_password(form)
-            await self._store.client.change_password(password, old_password=form.get("current", ""))
-            return await self._log_in_again(request, password)
+            change = self._store.change_password(password, form.get("current", ""))
+            return await self._set_password(request, password, change)
         except AriaClusterError as error:
             return render(request, "password", error.status, error=translate(error.message))
 
@@ -83,6 +92,8 @@ class LoginForms:
             if not (await self._store.access(token)).owner:
                 raise Forbidden("account.not_owner")
             return await self._lock_as_owner(request, form, token)
+        except Unauthorized:  # the cluster has been locked meanwhile
+            return RedirectResponse(LOGIN, 303)
         except AriaClusterError as error:
             return self._owner_page(request, error.status, translate(error.message))
 
@@ -96,27 +107,35 @@ class LoginForms:
         if "confirm" in form:
             try:
                 password = _new_password(form)
-                await owner.lock(password, form["confirm"])
+                return await self._set_password(request, password, owner.lock(password, form["confirm"]))
             except AriaClusterError as error:
                 status, reason = error.status, translate(error.message)
-            else:
-                return await self._log_in_again(request, password)
         return render(request, "lock", status, plan=await owner.lock_plan(), owner_token=token, error=reason)
 
-    async def _log_in_again(self, request: Request, password: str) -> Response:
-        """End the tabs from before this new password, and give the visitor a session for it."""
-        await self._logins.recheck()
+    async def _set_password(self, request: Request, password: str, change: Awaitable[AccessChangeResource]) -> Response:
+        """Await the change, end the tabs from before it, and log the visitor in. Raises its error, unless it was saved."""
         try:
-            return await self._log_in(request, password, f"{SETTINGS}?saved=password")
-        except AriaClusterError:  # the password is set, so the old form must not come back
-            return RedirectResponse(LOGIN, 303)
+            offline = (await change).offline
+            warning = t("account.offline_nodes", nodes=", ".join(offline)) if offline else ""
+        except UnknownOutcome as error:
+            if not error.message.startswith("auth.unconfirmed"):
+                raise
+            warning = translate(error.message)
+        await self._logins.recheck()
+        response = (
+            render(request, "saved", warning=warning)
+            if warning
+            else RedirectResponse(f"{SETTINGS}?saved=password", 303)
+        )
+        with suppress(AriaClusterError):  # the password is set, so the old form must not come back
+            await self._log_in(request, password, response)
+        return response
 
-    async def _log_in(self, request: Request, password: str, target: str) -> Response:
-        """Return a redirect with the cookie of a new session."""
+    async def _log_in(self, request: Request, password: str, response: Response) -> Response:
+        """Return the response with the cookie of a new session."""
         login, secure = await self._store.login(password), _is_https(request)
-        name = (SECURE_PREFIX if secure else "") + self._logins.cookie_name
+        name = self._logins.cookie_name_for(request)
         max_age = int((login.expires_at - datetime.now(UTC)).total_seconds())
-        response = RedirectResponse(target, 303)
         response.set_cookie(name, login.session, max_age=max_age, httponly=True, samesite="lax", secure=secure)
         return response
 

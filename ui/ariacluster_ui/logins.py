@@ -15,6 +15,7 @@ from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ariacluster.domain.errors import AriaClusterError, Forbidden, Unauthorized
+from ariacluster.protocol.host_check import is_https
 from ariacluster_ui import assets
 from ariacluster_ui.i18n import translate
 from ariacluster_ui.plain_pages import prefix_of, refuse, render
@@ -110,12 +111,16 @@ class Logins:
             self._logged_out.append(session)
             self._end(session)
 
+    def cookie_name_for(self, request: HTTPConnection) -> str:
+        """Return the name for the request's scheme. Browsers may send the other cookie, too, but a login can't renew that."""
+        return (SECURE_PREFIX if is_https(request.scope["scheme"], request.headers) else "") + self.cookie_name
+
     def _in_use(self) -> set[str]:
         return {*self._requests.values(), *(tab.credential for tab in self._publisher.tabs.values())}
 
     def _session_of(self, request: HTTPConnection) -> str:
         """Return the unchecked value of the request's cookie."""
-        return request.cookies.get(SECURE_PREFIX + self.cookie_name) or request.cookies.get(self.cookie_name, "")
+        return request.cookies.get(self.cookie_name_for(request), "")
 
     def _credential_of(self, request: HTTPConnection) -> str:
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")

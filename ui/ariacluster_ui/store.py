@@ -17,7 +17,7 @@ from ariacluster.client.events import TOKEN_NEEDED, Disconnected, EventStream
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.protocol import events
-from ariacluster.protocol.access import AccessResource, SessionResource
+from ariacluster.protocol.access import AccessChangeResource, AccessResource, SessionResource
 from ariacluster.protocol.quotas import ConcurrencyLimit, Quota
 from ariacluster.protocol.resources import HistoryEntry, NodeResource, StatusResource, TaskResource
 from ariacluster.protocol.routes import MAX_WATCHED, TASKS_BATCH, TASKS_BULK, TASKS_IMPORT
@@ -204,6 +204,14 @@ class Store:
         visitor = quotas.visitor.get()
         async with self._login_limit.slot_for(visitor):
             return await self._own_clients[self.url].login(password, visitor=visitor)
+
+    async def change_password(self, password: str, old_password: str) -> AccessChangeResource:
+        """Set the password. A wrong `old_password` counts against the visitor. Raises like `login`."""
+        visitor, own = quotas.visitor.get(), self._own_clients[self.url]
+        async with self._login_limit.slot_for(visitor):
+            # Only the owner may name a visitor, who gains nothing by that, because the old password is enough to log in.
+            client = own if (await own.access()).owner else self.client
+            return await client.change_password(password, old_password=old_password, visitor=visitor)
 
     async def is_private(self) -> bool:
         """Return whether the node is a laptop away from home. Ask it, because events lag behind after a suspend."""

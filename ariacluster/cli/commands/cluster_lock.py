@@ -50,9 +50,10 @@ async def lock(invocation: Invocation, yes: YesOption = False, password_file: Pa
 
 
 async def unlock(invocation: Invocation, yes: YesOption = False) -> None:
-    """Let everybody on the network use and join the cluster again."""
+    """Let everybody who can reach a node use and join the cluster again."""
     sentences = [
-        "Everybody on the network will be able to read all files, join, and get the stored cookies and passwords.",
+        "Everybody who can reach a node, also through a reverse proxy, will be able to read all files. "
+        "Those on its network can also join, and get the stored cookies and passwords.",
         "The password, the tokens and the share links end.",
     ]
     async with invocation.client() as client:

@@ -135,23 +135,22 @@ async def _newest_number(client: NodeClient, after: int) -> int:
 
 
 async def _follow(output: Output, client: NodeClient, newest: int, wanted: EventFilter) -> None:
-    from ariacluster.client.events import Disconnected, EventStream, raise_if_locked_out
+    from ariacluster.client.events import Disconnected, EventStream, check_refusal
 
-    disconnected = False
+    problem = ""
     urls = node_urls(client.url, await client.nodes())
     async with EventStream(urls, topics=("history",), since=newest, token=client.token, as_owner=True) as stream:
         async for frame in stream:
-            await raise_if_locked_out(client, frame)
-            match frame:
-                case Disconnected() if not disconnected:
-                    disconnected = True
-                    output.note(f"reconnecting… {to_text(frame.reason)}", style="yellow")
-                case Hello():
-                    if disconnected:
+            match await check_refusal(client, frame):
+                case Disconnected(reason) if reason != problem:
+                    problem = reason
+                    output.note(f"reconnecting… {to_text(reason)}", style="yellow")
+                case Hello(resumed=resumed):
+                    if problem:
                         output.note("connected again", style="dim")
-                    if not frame.resumed:
+                    if not resumed:
                         output.say("Some events during the interruption are lost; new ones follow.")
-                    disconnected = False
+                    problem = ""
                 case History(entry=entry) if wanted.matches(entry):
                     _print_entries(output, [entry])
 

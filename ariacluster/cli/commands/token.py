@@ -15,6 +15,7 @@ from ariacluster.cli.tables_and_bars import Column, table
 from ariacluster.client import local_nodes
 from ariacluster.client.address import TOKEN_VARIABLE, locate
 from ariacluster.domain.errors import NotFound
+from ariacluster.protocol.access import ownership_proof
 
 
 def add_to(app: typer.Typer) -> None:
@@ -78,19 +79,19 @@ async def revoke(
 
 
 async def owner(invocation: Invocation) -> None:
-    """Print the owner token of the node on this machine. Its web app asks for it before it locks the cluster.
+    """Print a proof that you own the node on this machine. Its web app asks for it before it locks the cluster.
 
-    It allows everything, but only at this node, and only until the node restarts. It is also in the file `owner-token` in
-    the data folder.
+    It works only at this node, until the node restarts, and allows nothing while the cluster is locked.
     """
     url = locate(invocation.url_option, os.environ)
     _, token = await asyncio.to_thread(local_nodes.owner_access, url)
     if not token:
         raise NotFound(
             f"No node of yours runs at {url}. Run this on the node's machine, as the user who runs the node, or with sudo "
-            "for the system service."
+            "for the system service. If the node has its own data folder, set ARIACLUSTER_DATA, so that DATA/owner-token "
+            "is found."
         )
     if invocation.output.for_people:
-        invocation.output.sentence(Text(token))
+        invocation.output.sentence(Text(ownership_proof(token)))
     else:
-        invocation.output.document({"token": token})
+        invocation.output.document({"token": ownership_proof(token)})

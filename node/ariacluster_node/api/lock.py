@@ -38,7 +38,7 @@ async def show_access(request: web.Request) -> web.Response:
     resource = access.AccessResource(
         locked=node.access.lock is not None,
         scope=principal.scope,
-        owner=principal.is_owner,
+        owner=principal.is_owner or principal.has_proof,
         cluster_id=node.membership.cluster_id if node.membership else "",
         node=NamedId(node.member.id, node.member.name),
         version=node.member.version,

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from ariacluster.client.local_nodes import TOKEN_FILE
 from ariacluster.domain.errors import StartFailed
 from ariacluster_node.storage.safe_paths import write_durably
 from ariacluster_node.system.node_info import Membership
@@ -120,7 +121,7 @@ class DataFolder:
 
     async def save_owner_token(self, token: str) -> None:
         """Let everybody who can read this folder act as the node's owner. Raises `OSError`."""
-        await asyncio.to_thread(write_durably, self.path / "owner-token", token.encode(), mode=_PRIVATE_FILE)
+        await asyncio.to_thread(write_durably, self.path / TOKEN_FILE, token.encode(), mode=_PRIVATE_FILE)
 
     async def home_networks(self) -> list[str]:
         """Return the names of a laptop's home networks. A missing or damaged file names none."""

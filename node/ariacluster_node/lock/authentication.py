@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Forbidden, Unauthorized
 from ariacluster.domain.settings import DAY_S
-from ariacluster.protocol.access import Scope, SessionResource
+from ariacluster.protocol.access import Scope, SessionResource, ownership_proof
 from ariacluster.time_zones import to_datetime
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.state.replica import CREDENTIAL
@@ -19,12 +19,13 @@ SESSION_LIFETIME_S = 30 * DAY_S
 
 class Principal(NamedTuple):
     """The sender of a request. `scope`: None for a stranger. `credential`: see `access.accepts`. `token_name`: for the
-    history."""
+    history. `has_proof`: see `ownership_proof`; unlike the owner's, these requests end when the cluster is locked."""
 
     scope: Scope | None
     credential: bytes | None = None
     is_owner: bool = False
     token_name: str = ""
+    has_proof: bool = False
 
     def require(self, scope: Scope) -> None:
         """Raise `Unauthorized` for a stranger, and `Forbidden` if the sender's scope is too small."""
@@ -34,8 +35,8 @@ class Principal(NamedTuple):
             raise Forbidden("auth.admin_needed")
 
     def require_owner(self) -> None:
-        """Raise `Forbidden` unless the sender has this node's owner token."""
-        if not self.is_owner:
+        """Raise `Forbidden` unless the sender has this node's owner token, or the proof of it."""
+        if not (self.is_owner or self.has_proof):
             raise Forbidden("auth.owner_needed")
 
 
@@ -51,6 +52,7 @@ class Authenticator:
         self._local_node = local_node
         self._clock = clock
         self._owner_digest = digest_of(owner_token)
+        self._proof_digest = digest_of(ownership_proof(owner_token))
 
     @property
     def lock(self) -> Lock | None:
@@ -62,8 +64,9 @@ class Authenticator:
     def identify(self, secret: str) -> Principal:
         """Return the holder of a token or session. `secret` is empty if the request has none."""
         if (lock := self.lock) is None:
+            has_proof = hmac.compare_digest(digest_of(secret), self._proof_digest)
             # The owner token is anonymous, too, because the web app of an open node sends it for anybody.
-            return Principal("admin", ANONYMOUS, is_owner=self.is_owner_token(secret))
+            return Principal("admin", ANONYMOUS, is_owner=self.is_owner_token(secret), has_proof=has_proof)
         if self.is_owner_token(secret):
             return OWNER
         digest = digest_of(secret)

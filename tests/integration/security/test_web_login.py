@@ -194,6 +194,14 @@ async def test_wrong_guesses_delay_only_their_visitor(site: Site) -> None:
     await site.log_in()
 
 
+async def test_wrong_old_passwords_delay_only_their_visitor(site: Site) -> None:
+    login, form = await site.log_in(), {"current": "a guess", "password": PASSWORD, "repeated": PASSWORD}
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=("127.0.0.3", 0))) as http:
+        guesses = [await site._replace(http=http).call("POST /password", login, **form) for _ in range(8)]
+    assert {guess.status for guess in guesses} == {401, 429}
+    await site.log_in()
+
+
 async def test_login_returns_to_the_page_but_never_to_another_host(site: Site) -> None:
     proxy = {"X-Forwarded-Prefix": "/aria"}
     location = URL((await site.call("GET /tasks?q=a%26b", BROWSER | proxy)).headers["Location"])
@@ -212,7 +220,10 @@ async def test_cookie_is_protected_and_named_after_the_cluster(site: Site) -> No
         assert ("Secure" in attributes) == (scheme == "https")
         assert (await site.owner.cluster()).id in cookie.partition("=")[0]
         assert (await site.call("POST /logout", {"Cookie": cookie, "Origin": "http://127.0.0.1:9"})).status == 403
-        assert (await site.call("GET /ui/state", {"Cookie": cookie})).status == 200
+        name = cookie.partition("=")[0]
+        other = name.removeprefix("__Secure-") if scheme == "https" else f"__Secure-{name}"
+        headers = {"Cookie": f"{other}=stale; {cookie}", "X-Forwarded-Proto": scheme}
+        assert (await site.call("GET /ui/state", headers)).status == 200
 
 
 async def test_visitor_cannot_lock_or_set_a_password_without_proof(site: Site) -> None:

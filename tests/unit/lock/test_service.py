@@ -9,11 +9,13 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from ariacluster.cli import discovery
+from ariacluster.cli import discovery, task_watch
 from ariacluster.cli import run as cli_run
 from ariacluster.client.client import NodeClient
+from ariacluster.client.events import TOKEN_NEEDED, Disconnected, check_refusal
 from ariacluster.client.transport import NotReached
 from ariacluster.domain.errors import Conflict, Forbidden, TooManyGuesses, Unauthorized, UnknownOutcome
+from ariacluster.protocol.access import ownership_proof
 from ariacluster.protocol.requests import SettingsPatch, ShareRequest, TaskCreate
 from ariacluster_node.lock import service
 from ariacluster_node.lock.authentication import SESSION_LIFETIME_S
@@ -47,6 +49,39 @@ async def test_stranger_can_neither_lock_nor_keep_a_token(client: NodeClient, ow
         await client.lock(PASSWORD, (await owner.lock_plan()).confirm)
     with pytest.raises(Conflict):
         await client.create_token("planted")
+
+
+async def test_ownership_proof_locks_and_then_allows_nothing(owner: NodeClient) -> None:
+    visitor = owner.with_token(ownership_proof(owner.token))
+    headers = {"Authorization": f"Bearer {visitor.token}"}
+    async with aiohttp.ClientSession(headers=headers) as http, http.ws_connect(f"{owner.url}/events") as stream:
+        await lock(visitor)
+        async with asyncio.timeout(5):
+            async for _ in stream:
+                pass
+    access = await visitor.access()
+    assert (access.scope, access.owner) == (None, False)
+
+
+async def test_watch_says_that_failover_needs_a_token_and_waits(
+    run: Run, api: ServedApi, owner: NodeClient, site: ServedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await lock(owner)
+    task = await owner.submit(TASK)
+    monkeypatch.setenv("ARIACLUSTER_TOKEN", owner.token)
+    monkeypatch.setattr(task_watch, "MAX_OUTAGE_S", 10)
+    monkeypatch.setattr(task_watch, "MAX_MISSES", 1)
+    monkeypatch.setattr(task_watch, "REQUEST_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(task_watch, "node_urls", lambda *_: [api.url, site.apis["beta"].url])
+    view = asyncio.ensure_future(run("task", "watch", task.id))
+    await until(lambda: "GET /nodes" in api.requests[:-1])
+    await api.stop()
+    await until(lambda: bool(site.apis["beta"].requests))
+    assert await check_refusal(owner, Disconnected(TOKEN_NEEDED)) == Disconnected("auth.no_failover")
+    await api.start()
+    await owner.remove(task.id)
+    ran = await view
+    assert (ran.err.count("ARIACLUSTER_TOKEN"), "connected again" in ran.err) == (1, True)
 
 
 async def test_lock_is_refused_if_the_plan_has_changed(site: ServedSite, client: NodeClient, owner: NodeClient) -> None:

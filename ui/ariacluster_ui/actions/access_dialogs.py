@@ -53,9 +53,11 @@ class AccessActions:
         async def submit(_: object) -> None:
             change = await self._layout.store.client.revoke_token(name)
             await self._load_tokens()
-            self._layout.toast(t("token_list.revoked", name=name))
+            done = t("token_list.revoked", name=name)
             if change.offline:
-                self._layout.toast(t("account.offline"))
+                open_dialog(done, warnings=[t("account.offline_nodes", nodes=", ".join(change.offline))])
+            else:
+                self._layout.toast(done)
 
         heading, text = t("token_list.revoke_name", name=name), t("token_list.revoke_text")
         open_dialog(heading, text, action=t("token_list.revoke"), submit=submit, danger=True)

@@ -25,6 +25,7 @@ def summary(status: StatusResource, nodes: Mapping[str, NodeResource]) -> dict[s
         "private": status.cluster.private,
         "away": "cluster.private" in status.problem_codes,
         "mode": status.cluster.mode,
+        "access_version": status.cluster.access_version,
         "leader": {"id": leader.id, "name": leader.name} if leader else None,
         "alone": status.cluster.works_alone,
         "term": status.cluster.term,

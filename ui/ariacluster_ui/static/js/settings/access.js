@@ -5,12 +5,12 @@ export default {
   components: { Icon },
   props: { tokens: Array },
   emits: ["load", "create", "revoke", "unlock"],
-  computed: { mode: () => state.summary.mode },
+  computed: { mode: () => state.summary.mode, version: () => state.summary.access_version },
   watch: {
-    mode: {
+    version: {
       immediate: true,
-      handler(mode) {
-        if (mode === "locked") this.$emit("load", null);
+      handler() {
+        if (this.mode === "locked") this.$emit("load", null);
       },
     },
   },
