@@ -104,5 +104,8 @@ OUTGOING = "X-AriaCluster-Outgoing"
 """Marks a request that a node sends for a download or a notification, if it could pass for that of a user. Somebody else
 chooses its target, so nodes let it only read."""
 
+PEER_CLUSTER = "X-AriaCluster-Cluster"
+"""Id of the cluster for which a node sends a request. It keeps its certificate when it moves to another one."""
+
 PROBLEM_CODE = "X-AriaCluster-Code"
 """Error code of a refused WebSocket, whose response body clients cannot read."""

@@ -212,7 +212,9 @@ class Node:
             partial(_neighbors, settings.cluster),
             partial(local_nodes.is_marked, settings.cluster),
         )
-        self._peer_client = HttpPeerClient(self._peer_tls, self._peer_addresses)
+        self._peer_client = HttpPeerClient(
+            self._peer_tls, self._peer_addresses, lambda: self._wiring.local_node.cluster_id
+        )
         await self._peer_client.start()
         self._cleanup.push_async_callback(self._peer_client.stop)
 

@@ -200,7 +200,12 @@ async def try_to_join(lab: Lab, stranger: Host, member: Host, early_code: str, u
         return bool(await stranger.status() and (await stranger.get(routes.CLUSTER))["others"])
 
     await lab.until(sees_cluster, "the stranger sees the cluster", within=30)
-    for code, reason in (("", "is locked"), (early_code, "is wrong"), (used_invitation, "already used")):
+    for code, reason in (
+        ("", "is locked"),
+        ("0" * 24, "is wrong"),
+        (early_code, "has expired"),
+        (used_invitation, "already used"),
+    ):
         status, problem = await stranger.call("POST", routes.CLUSTER_MERGE, {"code": code})
         assert status == 409 and reason in problem["detail"], problem
 

@@ -9,7 +9,7 @@ import msgspec
 import structlog
 from aiohttp import WSMsgType, web
 
-from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput
+from ariacluster.domain.errors import AriaClusterError, Forbidden, InvalidInput, NotReady
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.protocol import routes as paths
 from ariacluster.protocol.allowed_networks import is_this_machine
@@ -197,6 +197,10 @@ async def refuse_strangers(request: web.Request) -> None:
     the nodes' TLS for anything but joining."""
     private = await request.app[SERVICES].home_networks.is_private()
     if is_from_member(request):
+        # A member that has moved may act for strangers now. It can only find this node, so that one can follow the other.
+        has_moved = request.headers.get(paths.PEER_CLUSTER, "") not in ("", request.app[SERVICES].local_node.cluster_id)
+        if has_moved and request.path not in (paths.PEER_NODES, paths.PEER_LOCATION):
+            raise NotReady("peer.other_cluster")
         return
     if private and not is_this_machine(request.remote or ""):
         raise Forbidden("security.private")

@@ -128,6 +128,8 @@ class JoinRequests:
         remembers = request.from_cluster == self._membership.cluster_id or self._comes_from_predecessor(request)
         is_connected = any(f.node == request.member.id and f.connected for f in self._replica.consensus.followers())
         if not (remembers or (known and known.joining and not is_connected)):
+            if request.from_cluster:
+                raise Conflict("join.still_member", node=request.member.name)
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
 
     async def _admit(self, request: JoinRequest, channel: Channel) -> None:

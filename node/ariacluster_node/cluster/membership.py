@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -84,6 +85,11 @@ class LocalNode:
         replica.watch(self._on_applied)
 
     @property
+    def cluster_id(self) -> str:
+        """Empty while this node has no cluster."""
+        return self.membership.cluster_id if self.membership else ""
+
+    @property
     def creates_log(self) -> bool:
         """Whether this node starts the cluster's log: it knows no other member. Irrelevant if a log exists."""
         return self.membership is not None and not set(self.membership.peers) - {self.member.id}
@@ -109,6 +115,19 @@ class LocalNode:
             for node in membership.peers.keys() - self.access.certificates.keys() - {self.member.id}:
                 self._replica.consensus.set_address(node, membership.peers[node])
             self._enforce(membership.access)
+
+    async def confirm_access(self) -> None:
+        """Enforce what the log says, once this node has all of it. That also corrects a false list with a high version, which
+        a removed member may have told it. Raises `NoLeader`."""
+        before = self.access
+        await self._replica.catch_up(POLL_INTERVAL_S)
+        committed = self._committed_access()
+        if committed.version and self.access is before and committed != before:
+            self._enforce(committed)
+
+    def _committed_access(self) -> Access:
+        state = self._replica.committed
+        return Access(state.access_version, {node: one.certificate for node, one in state.members.items()}, state.lock)
 
     def _enforce(self, access: Access) -> None:
         self.access = access
@@ -204,7 +223,7 @@ class LocalNode:
             node_id=self.member.id,
             node_name=self.member.name,
             cluster_name=self.cluster_name,
-            cluster_id=membership.cluster_id if membership else "",
+            cluster_id=self.cluster_id,
             address=self.member.address,
             port=self.member.port,
             raft_port=int(self.member.raft_address.rpartition(":")[2]),
@@ -226,7 +245,7 @@ class LocalNode:
                 node_id=member.id,
                 node_name=member.name,
                 cluster_name=self.cluster_name,
-                cluster_id=self.membership.cluster_id if self.membership else "",
+                cluster_id=self.cluster_id,
                 address=member.address,
                 port=member.port,
             )
@@ -243,10 +262,8 @@ class LocalNode:
             group.create_task(self._keep_registered())
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
-        state = self._replica.committed
-        if state.access_version > self.access.version:
-            certificates = {member.id: member.certificate for member in state.members.values()}
-            self._enforce(Access(state.access_version, certificates, state.lock))
+        if self._replica.committed.access_version > self.access.version:
+            self._enforce(self._committed_access())
         if applied is None or applied.members_changed:
             self._wake()
             self._record_changed()
@@ -257,6 +274,9 @@ class LocalNode:
             if status is not None:
                 self._log_leader(status)
                 self._connect_peers()
+                if status.ready and status.leader and self.access != self._committed_access():
+                    with suppress(NoLeader):
+                        await self.confirm_access()
                 await self._save_changes(self._current_addresses() if status.ready else {})
             await self._discovered.announce()
             await self._wake.wait(until_next(POLL_INTERVAL_S))

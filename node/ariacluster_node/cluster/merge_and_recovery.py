@@ -42,7 +42,7 @@ from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, ImportTask, MergeInto, Refusal
 from ariacluster_node.state.credential_encryption import CredentialStore
-from ariacluster_node.state.merge_rules import export_commands, without_history
+from ariacluster_node.state.merge_rules import export_commands, restrict_import, without_history
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.access import Access
 from ariacluster_node.system.clock import Clock
@@ -80,6 +80,8 @@ CHUNK_SIZE = 200
 
 MERGE_TIMEOUT_S = 20.0
 """Seconds that a request waits for the move. It continues after that."""
+
+_EXCLUSIONS = ("join.removed", "join.locked", "join.wrong_secret")
 
 
 class ClusterMerge:
@@ -119,6 +121,8 @@ class ClusterMerge:
         if local_node.membership is None:
             self._invitations.clear()  # the bootstrap uses them
         self._moves_alone = False
+        self._decided_under: Access | None = None
+        """The members and the lock at the time when this node began to look for its target."""
 
     # -- find the target ------------------------------------------------------------------------------------------
 
@@ -128,7 +132,9 @@ class ClusterMerge:
         self._others_seen_at = self._leaderless_since = None
         self._local_node.leaving = self._moves_alone = False
         while not self._target.done():
+            access = self._local_node.access
             if (into := await self._find_target()) and not self._target.done():
+                self._decided_under = access
                 self._target.set_result(into)
             await asyncio.wait({self._target}, timeout=until_next(POLL_INTERVAL_S))
         return self._target.result()
@@ -137,12 +143,12 @@ class ClusterMerge:
         status, own = self._replica.status, self._local_node.membership
         if status is None or own is None:
             return None
-        if self._replica.state.successor is not None:
-            return self._replica.state.successor
+        if (successor := self._replica.state.successor) is not None:
+            return successor if _is_new(successor, own) else None
         self._log_other_clusters()
         now = self._clock.monotonic()
         if status.leader is not None:
-            self._leaderless_since, self._bootstrap.waiting_for = None, ""
+            self._leaderless_since, self._replica.exclusion = None, ""
             if self._local_node.has_registered and (into := await self._accept_invitation(own)):
                 return into
             await self._contact_invited(own, now)
@@ -162,7 +168,7 @@ class ClusterMerge:
         """Use an invitation of `--join` although this node has a cluster. Return the other cluster, if it is another one.
 
         The invitation is for this machine. The other members stay behind, because strangers may be among them."""
-        if self._invitations and self._replica.has_leader and len(self._replica.state.members) > 1:
+        if self._invitations and self._has_company():
             for node in await self._discovered.exchange_nodes(self._invitations):
                 if node.cluster_id != own.cluster_id:
                     log.warning(
@@ -186,28 +192,38 @@ class ClusterMerge:
             self._local_node.learn(into)
         return None
 
+    def _has_company(self) -> bool:
+        """Return whether this node works with another member right now."""
+        consensus = self._replica.consensus
+        if consensus.status().is_leader:
+            return any(follower.connected for follower in consensus.followers())
+        return self._replica.has_leader
+
     async def _ask_members(self, own: Membership) -> None:
         """Ask for the current members: the leader may have joined while this node was away. A node that was removed learns
         it here, and asks to join again only after a restart."""
         local_node, bootstrap = self._local_node, self._bootstrap
 
-        async def ask(node: NodeInfo) -> str:
+        async def ask(node: NodeInfo) -> str | None:
+            """Return why the member refuses this node; empty if it doesn't, None if it can't tell."""
             try:
                 response = await bootstrap.request_join(
                     node.api_address, pinned=True, disconnected=local_node.has_registered
                 )
             except AriaClusterError as error:
-                return error.message if isinstance(error, Forbidden) else ""
+                return error.message if error.message in _EXCLUSIONS else None
             if response.membership.cluster_id == own.cluster_id:
                 local_node.learn(response.membership)
             return ""
 
         nodes = [node for node in self._discovered.nodes() if node.cluster_id == own.cluster_id]
         known = [node for node in nodes if node.node_id in local_node.access.certificates]
-        refusal = max(await asyncio.gather(*map(ask, known or nodes[:1])), default="")
-        if refusal and refusal != bootstrap.waiting_for:
+        answers = [answer for answer in await asyncio.gather(*map(ask, known)) if answer is not None]
+        unknown = [message("join.unknown_node", address=node.api_address) for node in nodes if node not in known]
+        refusal = max(answers or unknown, default="")
+        if refusal and refusal != self._replica.exclusion:
             log.warning("node can't return to its cluster", reason=to_text(refusal))
-        bootstrap.waiting_for = refusal
+        self._replica.exclusion = refusal
 
     async def _contact_invited(self, own: Membership, now: float) -> None:
         """Contact the nodes of `--join` that are not members. Without multicast, their cluster would stay unknown."""
@@ -226,7 +242,7 @@ class ClusterMerge:
         nodes = self._find_nodes()
         announced = self._local_node.announcement()
         if successors := cluster_choice.recovered_cluster(announced, nodes):
-            if self._replica.is_active_leader and (into := await self._join_successor(successors)):
+            if self._replica.is_active_leader and (into := await self._join_successor(successors, own)):
                 log.info("merging into recovered cluster", cluster=into.cluster_id)
                 await self._propose_merge(into)
             return None
@@ -264,9 +280,9 @@ class ClusterMerge:
         self._discovered.query()
         nodes = self._find_nodes()
         if successors := cluster_choice.recovered_cluster(self._local_node.announcement(), nodes):
-            return await self._join_successor(successors)
+            return await self._join_successor(successors, own)
         for others in cluster_choice.other_clusters(self._local_node.announcement(), nodes):
-            if into := await self._join_successor(Join(others), disconnected=True):
+            if into := await self._join_successor(Join(others), own, disconnected=True):
                 return into
         return None
 
@@ -280,20 +296,21 @@ class ClusterMerge:
             for node in self._discovered.nodes()
         ]
 
-    async def _join_successor(self, target: Join, *, disconnected: bool = False) -> Membership | None:
+    async def _join_successor(self, target: Join, own: Membership, *, disconnected: bool = False) -> Membership | None:
         """Ask the successor of this cluster to admit this node. Return None unless a pinned member has moved there.
 
         In a locked cluster, that member must have known all that this node knows about the lock and the members. Otherwise a
         stranger could recover the cluster on a node that has missed the lock, and the others would follow."""
-        answered, access = False, self._local_node.access
+        answered = False
         for node in target.nodes:
             try:
                 response = await self._bootstrap.request_join(node.api_address, pinned=True, disconnected=disconnected)
             except AriaClusterError as error:
                 answered |= isinstance(error, Forbidden) and not disconnected
                 continue
-            answered, version = True, response.left_at_version
-            if version is not None and (access.lock is None or version >= access.version):
+            answered, version, access = True, response.left_at_version, self._local_node.access
+            is_current = version is not None and (access.lock is None or version >= access.version)
+            if is_current and _is_new(response.membership, own):
                 return response.membership
         if answered:
             self._mark_unproven(target.nodes)
@@ -306,7 +323,7 @@ class ClusterMerge:
                 "cluster has no proof that it continues this one",
                 cluster=cluster,
                 nodes=sorted(node.node_name for node in nodes),
-                hint="if it is yours, run `ariacluster cluster merge`",
+                hint="if it is yours, run `ariacluster cluster merge`, or use an invitation if either is locked",
             )
         if len(self._unproven) >= MAX_UNPROVEN:
             self._unproven.clear()
@@ -322,14 +339,14 @@ class ClusterMerge:
             except AriaClusterError as error:
                 reason = error.message if isinstance(error, Forbidden) else reason
                 continue
-            if membership.cluster_id != own.cluster_id:
+            if _is_new(membership, own):
                 return membership
         raise Conflict(reason)
 
     async def _propose_merge(self, into: Membership) -> None:
         """End this cluster's log: every member that applies this moves."""
         try:
-            await self._replica.change(MergeInto(_without_credentials(into)))
+            await self._replica.change(MergeInto(_without_credentials(into), self._local_node.access.version))
         except AriaClusterError as error:
             log.info("merge delayed", reason=error.detail)
 
@@ -379,6 +396,7 @@ class ClusterMerge:
         )
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
+        self._decided_under = self._local_node.access
         self._target.set_result(into)
         await self._wait_until_merged()
 
@@ -406,12 +424,18 @@ class ClusterMerge:
     # -- move -----------------------------------------------------------------------------------------------------
 
     async def switch_to(self, into: Membership) -> None:
-        """Move to the cluster `into`. The consensus must be stopped."""
+        """Move to the cluster `into`. The consensus must be stopped.
+
+        The node stays if the lock or the members have changed since it decided to move. Otherwise a stranger who delays an
+        answer could lead it out of a cluster that has just been locked."""
+        if self._replica.committed.successor is None and self._decided_under not in (None, self._local_node.access):
+            log.info("move called off", cluster=into.cluster_id)
+            self._replica.clear()  # the next consensus replays the log
+            return
         left = self._local_node.membership
         assert left is not None
-        predecessors = (
-            {} if self._moves_alone else left.predecessors | {left.cluster_id: self._local_node.access.version}
-        )
+        version = None if self._moves_alone else self._local_node.access.version
+        predecessors = left.predecessors | {left.cluster_id: version}
         into = msgspec.structs.replace(into, predecessors=predecessors)
         await self._data_folder.save_pending_import(await self._export_state(left, into))
         await self._local_node.save_membership(into)
@@ -428,7 +452,9 @@ class ClusterMerge:
         if self._moves_alone or self._local_node.access.version > taken.access_version:
             taken = msgspec.structs.replace(taken, members={n: m for n, m in taken.members.items() if n in trusted})
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
-        return PendingImport(source=left.cluster_id, target=into.cluster_id, chunks=chunks)
+        # The members that stay behind can still merge their cluster later.
+        source = f"{left.cluster_id}/{self._local_node.member.name}" if self._moves_alone else left.cluster_id
+        return PendingImport(source=source, target=into.cluster_id, chunks=chunks)
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
         return list(log_codec.encode_snapshot(self._credentials.reencrypt(taken, old, new)))
@@ -449,7 +475,10 @@ class ClusterMerge:
 
     async def _import_saved(self, state: ClusterState, source: str) -> None:
         own = self._local_node.membership
-        commands = export_commands(state, source, recovered=own is not None and own.recovered_from == source)
+        recovered = own is not None and own.recovered_from == source
+        if self._local_node.access.lock and not (state.lock or recovered):
+            state = await asyncio.to_thread(restrict_import, state, self._replica.committed.tasks)
+        commands = export_commands(state, source, recovered=recovered)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
 
@@ -475,6 +504,12 @@ class ClusterMerge:
             except AriaClusterError as error:
                 log.info("state import delayed", reason=error.detail)
                 await asyncio.sleep(RETRY_DELAY_S)
+
+
+def _is_new(into: Membership, own: Membership) -> bool:
+    """Return whether this node has never been in that cluster. A former one may still trust its certificate, so nobody else
+    may tell it that cluster's members and lock. Only an invitation leads back there."""
+    return into.cluster_id != own.cluster_id and into.cluster_id not in own.predecessors
 
 
 def _without_credentials(into: Membership) -> Membership:

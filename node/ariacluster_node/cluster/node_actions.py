@@ -1,12 +1,14 @@
 """Actions on nodes: drain, set limits, remove."""
 
 import asyncio
+import contextlib
 
 import msgspec
 
-from ariacluster.domain.errors import Conflict, InvalidInput, NotFound
+from ariacluster.domain.errors import Conflict, InvalidInput, NotFound, UnknownOutcome
 from ariacluster.domain.member import Member
 from ariacluster.protocol.requests import NodePatch
+from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.voter_changes import BUSY_INTERVAL_S, RELEASE_TIMEOUT_S
 from ariacluster_node.state.commands import Drain, SetNodeLimits, SetRemoving, Undrain, Unregister
@@ -81,8 +83,21 @@ class NodeActions:
             raise Conflict("node_error.online", node=member.name)
         if len(self._replica.state.members) > 1 and self._is_needed(member.id):
             await self._take_vote(member)
-        await self._replica.change(Unregister(member.id))
+        try:
+            await self._replica.change(Unregister(member.id))
+        except UnknownOutcome:
+            # The others may disconnect a node before it has seen its own removal in the log.
+            if member.id != self._replica.node_id or not await self._was_removed():
+                raise
         return member
+
+    async def _was_removed(self) -> bool:
+        """Return whether a member says within a few seconds that this node was removed."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(2 * LEADERLESS_S):
+                while not self._replica.exclusion:  # noqa: ASYNC110  # no event reports this
+                    await asyncio.sleep(BUSY_INTERVAL_S)
+        return self._replica.exclusion == "join.removed"
 
     def _is_needed(self, node: str) -> bool:
         """Return whether the other voters may lack a majority without this node."""

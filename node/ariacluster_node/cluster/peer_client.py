@@ -283,9 +283,12 @@ _Security = Literal["mutual", "plain"] | aiohttp.Fingerprint
 
 
 class HttpPeerClient:
-    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`."""
+    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`. `cluster_id` returns that of this node."""
 
-    def __init__(self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None) -> None:
+    def __init__(
+        self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None, cluster_id: Callable[[], str] = str
+    ) -> None:
+        self._cluster_id = cluster_id
         self._peer_tls = peer_tls
         self._peer_addresses = peer_addresses or PeerAddresses()
         self._session: aiohttp.ClientSession | None = None
@@ -471,6 +474,7 @@ class HttpPeerClient:
     def _require_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             raise Unavailable("node_error.stopping")
+        self._session.headers[routes.PEER_CLUSTER] = self._cluster_id()
         return self._session
 
     async def _url(self, api_address: str, target: str, scheme: str = "https") -> URL:

@@ -238,6 +238,10 @@ class ClusterStatus:
         missing = self._missing()
         names = " and ".join(node.name for node in missing) or "the missing nodes"
         me = self._local_node.member.name
+        lock_warning = (
+            f"The password, tokens and members that {me} knows apply, so repeat any revocation or removal that it has "
+            "missed. In that case, the other nodes don't follow until you restart them with an invitation."
+        )
         return RecoveryResource(
             confirm=membership.cluster_id,
             missing=missing,
@@ -247,6 +251,7 @@ class ClusterStatus:
                 f"Changes that {names} made and {me} doesn't have are missing until they are back.",
                 "Their unfinished downloads run again on other nodes. Files that both have finished are kept once.",
                 "Nodes that come back join the new cluster automatically and add their data.",
+                *([lock_warning] if self._local_node.access.lock else []),
                 "Run this on one node only. If you run it on two, you get two clusters; fix that with `ariacluster "
                 "cluster merge`.",
             ],
@@ -283,12 +288,14 @@ class ClusterStatus:
         if self._home_networks.private:  # away from home, nobody is missing, and nothing needs a recovery
             problems = [message("cluster.private" if self._home_networks.has_network else "cluster.no_network")]
         else:
-            problems = [waiting] if (waiting := self._bootstrap.waiting_for) else self._absence_problems()
+            waiting = self._bootstrap.waiting_for or self._replica.exclusion
+            problems = [waiting] if waiting else self._absence_problems()
         if self._discovered.duplicate_ids:
             problems.append(message("cluster.duplicate_id", addresses=list(self._discovered.duplicate_ids)))
         for cluster_nodes in self._cluster_merge.other_clusters():
             names = sorted(info.node_name for info in cluster_nodes)
-            problems.append(message("cluster.other", id=cluster_nodes[0].cluster_id, nodes=names))
+            text = "cluster.other_locked" if self._local_node.access.lock else "cluster.other"
+            problems.append(message(text, id=cluster_nodes[0].cluster_id, nodes=names))
         return problems
 
     def _node_problems(self, online: list[NodeResource]) -> list[str]:

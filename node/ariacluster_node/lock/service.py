@@ -165,7 +165,7 @@ class LockService:
 
     async def confirm(self) -> None:
         """Return once this node enforces all committed changes, and would do so after a restart."""
-        await self._replica.catch_up()
+        await self._local_node.confirm_access()
         await self._save()
 
     async def _save(self) -> None:

@@ -61,7 +61,7 @@ def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
         return Refusal("conflict", "auth.plan_changed")
     _note_lock_change(state, state.lock, command.lock)
     if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
-        state.invitations = {}
+        state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
     state.lock = command.lock
     state.access_version += 1
     return None

@@ -1,6 +1,6 @@
 """Merge two clusters: export state as commands, resolve conflicting tasks."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import islice
 
 import msgspec
@@ -80,6 +80,19 @@ REMOVALS_PER_COMMAND = 500
 
 EVENTS_PER_COMMAND = 8
 """An event has less than 4 KB."""
+
+
+def restrict_import(state: ClusterState, taken_ids: Container[str]) -> ClusterState:
+    """Return the part of an open cluster's state that a locked one accepts: members, and tasks whose ids are not taken.
+
+    A stranger may have written the rest. A removal would delete files, and a setting could send them notifications.
+    """
+    restricted = ClusterState()
+    restricted.members, restricted.usage, restricted.successor = state.members, state.usage, state.successor
+    for task in state.tasks.values():
+        if task.id not in taken_ids:
+            restricted.load(task)
+    return restricted
 
 
 def export_commands(state: ClusterState, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:

@@ -137,6 +137,8 @@ class Replica:
         self.import_done = True
         """Whether the state includes the tasks that this node brings from its previous cluster. Until then, a task missing
         from the state may still exist."""
+        self.exclusion = ""
+        """The message with which the members refuse this node, for example after its removal; empty if they don't."""
         self.knows_time = asyncio.Event()
         """A starting node clears this until it has compared its clock with the others. Proposals wait for it, because their
         time becomes part of deadlines."""
@@ -255,7 +257,7 @@ class Replica:
 
     def needs_cluster(self) -> str:
         """Return the message for a change that is refused because there is no leader."""
-        lost = self.quorum_lost()
+        lost = self.exclusion or self.quorum_lost()
         return message("cluster.nothing_changed", reason=lost) if lost else "cluster.no_leader"
 
     def _time_left(self, deadline: float, fall_back: bool) -> float:

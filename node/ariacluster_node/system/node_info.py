@@ -76,7 +76,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `created_at` and `recovered_from`: see `NodeInfo`. `single_node`: the cluster has never had another member; this is
     cleared on disk before the key is given to another node. `predecessors`: the clusters that this node has left, by id,
-    with the version of their `Access` at that moment. `access`: see `LocalNode.access`.
+    with the version of their `Access` at that moment, or None if it left alone. `access`: see `LocalNode.access`.
     """
 
     cluster_id: str
@@ -88,7 +88,7 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     single_node: bool = False
     recovered_from: str = ""
     access: Access = msgspec.field(default_factory=Access)
-    predecessors: dict[str, int] = {}
+    predecessors: dict[str, int | None] = {}
 
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):

@@ -8,6 +8,7 @@ import random
 import socket
 import sys
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -19,13 +20,17 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
+from ariacluster.domain.errors import NotFound, NotReady
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Document, TaskSpec
 from ariacluster.protocol import routes
+from ariacluster_node.cluster.data_folder import DataFolder
+from ariacluster_node.cluster.peer_client import HttpPeerClient
 from ariacluster_node.raft.transport import messages
 from ariacluster_node.state import log_codec
 from ariacluster_node.state.commands import Command, Proposal, Submit
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, Membership, NodeInfo
+from ariacluster_node.system.peer_tls import PeerTls
 from tests.integration.security.test_raft_hostile import Rogue
 from tests.support import locked, nodes, ports, processes
 from tests.support.commands import output_of
@@ -516,6 +521,18 @@ async def test_tracker_passkey_is_not_shown(node: Node) -> None:
     for answer in map(str, (await node.get("/tasks"), await node.post("/jsonrpc", call))):
         assert "tracker.example" in answer
         assert passkey not in answer
+
+
+async def test_member_that_has_moved_to_another_cluster_gets_nothing(node: Node) -> None:
+    own = (await admitted(node)).cluster_id
+    tls = PeerTls(identity_of(MALLORY))
+    tls.trust({(identity := await DataFolder(node.data).identity()).node_id: identity.certificate})
+    for cluster_id, error in ((own, NotFound), ("another", NotReady)):
+        client = HttpPeerClient(tls, cluster_id=partial(str, cluster_id))
+        await client.start()
+        with pytest.raises(error):
+            await client.fetch_files(node.address, "f" * 16)
+        await client.stop()
 
 
 async def test_removed_member_is_out_although_it_knows_the_cluster_key(node: Node) -> None:

@@ -132,7 +132,7 @@ async def test_only_a_member_at_home_on_the_same_network_makes_it_home(
     site, node = laptop.site, laptop.site.nodes["b"]
     for member in (node.me, site.nodes["n"].me):
         await site.commit(Register(msgspec.structs.replace(member, machine="laptop", port=9)))
-    await laptop.node.local_node._update_membership(api_addresses={node.me.id: node.api_address})
+    await laptop.node.local_node.update_membership(api_addresses={node.me.id: node.api_address})
     laptop.node.discovered.add(node.local_node.announcement())
     node.home_networks.private = other == "travels along"
     if other == "stranger":

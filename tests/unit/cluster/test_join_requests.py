@@ -7,16 +7,33 @@ import pytest
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import ConfigError, Conflict, Forbidden
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster.join_requests import INVITATION_MS
-from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S
-from ariacluster_node.state.commands import Admit, ImportMember, RecordMerge, Register, SetLock, Submit, Unregister
+from ariacluster_node.cluster.merge_and_recovery import LEADERLESS_S, MERGE_DELAY_S
+from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
+from ariacluster_node.state.cluster_state import ClusterState
+from ariacluster_node.state.commands import (
+    Admit,
+    Cancel,
+    ImportMember,
+    MergeInto,
+    Proposal,
+    RecordMerge,
+    Refusal,
+    Register,
+    Remove,
+    SetLock,
+    Submit,
+    Unregister,
+    UpdateSettings,
+)
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinResponse
 from ariacluster_node.system.passwords import create_lock, verify_password
 from tests.support.fakes.site import SPEC, WELCOME, SiteNode, until
 from tests.support.joining import admit, join_request, member_named
 
-from .test_merge_and_recovery import ALONE, GROWN, T, World, _quick, belongs, ended, leaving  # noqa: F401
+from .test_merge_and_recovery import ALONE, GROWN, T, U, V, World, _quick, belongs, ended, leaving  # noqa: F401
 
 SECRET = "s" * 32
 
@@ -73,7 +90,7 @@ async def test_lock_ends_earlier_invitations(world: World) -> None:
     node = await world.node("g", GROWN)
     invitation = await invite(node)
     await lock(node)
-    with pytest.raises(ConfigError, match="wrong"):
+    with pytest.raises(ConfigError, match="expired"):
         await join(world, "a", invitation)
 
 
@@ -193,11 +210,20 @@ async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: Si
     assert old_state.successor and old_state.successor.access.lock not in (None, locked.local_node.access.lock)
 
 
-async def test_invited_node_that_has_run_before_brings_its_tasks_but_no_members(
+async def test_invited_node_that_has_run_before_brings_only_new_tasks(
     world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = await world.node("a", ALONE)
-    await before.replica.propose([Submit(T, SPEC), Register(member_named("x"))])
+    await locked.replica.propose([Submit(U, SPEC), Submit(V, SPEC)])
+    kept = locked.task(U), locked.task(V), locked.replica.state.settings
+    planted = (
+        Submit(U, SPEC),
+        Remove(U, data=True),
+        Submit(V, SPEC),
+        Cancel(V),
+        UpdateSettings(ClusterSettings(min_free=5)),
+    )
+    await before.replica.propose([*planted, Submit(T, SPEC), Register(member_named("x"))])
     await world.stop(before)
     node = SiteNode(world.site, "a", membership=before.local_node.membership, invited_by=[await invite(locked)])
     await world.start(node)
@@ -209,3 +235,46 @@ async def test_invited_node_that_has_run_before_brings_its_tasks_but_no_members(
         await until(lambda: T in locked.replica.state.tasks)
     assert belongs(node) == GROWN
     assert set(locked.replica.state.members) == {locked.me.id, node.me.id}
+    assert (locked.task(U), locked.task(V), locked.replica.state.settings) == kept
+    assert ALONE not in locked.replica.state.merged_clusters, "the others can still merge"
+
+
+async def test_open_standalone_node_cannot_remove_a_task_that_it_has_never_seen(locked: SiteNode) -> None:
+    await locked.replica.change(Submit(T, SPEC))
+    table = LocalTable(ClusterState(), member_named("a"), {})
+    for command in (Submit(T, SPEC), Remove(T, data=True)):
+        table.apply(Proposal(id=repr(command), at=5, node="", commands=(command,)), Refusal("no_quorum", ""))
+    assert table.changes[T].with_data
+    assert list(hand_over_commands(table.changes.values(), locked.replica.state, "a" * 8)) == []
+
+
+async def test_lock_calls_off_a_move_that_is_under_way(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    await world.node("x", GROWN)
+    node = await world.node("a", ALONE, single_node=True, created_at=9)
+    move = leaving(node)
+    await world.looks(node, monkeypatch)
+    world.clock.advance(MERGE_DELAY_S)
+    into = await asyncio.wait_for(move, 5)
+    await world.go(await lock(node), into)
+    await until(lambda: node.replica.state.lock is not None)
+    assert belongs(node) == ALONE and node.local_node.access.lock
+
+
+async def test_stranger_cannot_pose_as_a_former_cluster(world: World) -> None:
+    await world.node("x", GROWN)
+    node = await world.node("a", ALONE)
+    await node.local_node.update_membership(predecessors={GROWN: 1})
+    move = leaving(node)
+    await until(lambda: node.cluster_merge._target is not None)
+    with pytest.raises(Conflict):
+        await node.cluster_merge.merge(GROWN)
+    await node.replica.change(MergeInto(replace(WELCOME, cluster_id=GROWN)))
+    assert await node.cluster_merge._find_target() is None
+    await ended(move)
+
+
+async def test_log_corrects_a_false_list(locked: SiteNode) -> None:
+    true = locked.local_node.access
+    locked.local_node.learn(replace(WELCOME, access=replace(true, version=10**9, lock=None)))
+    async with background_tasks(locked.local_node.run()):
+        await until(lambda: locked.local_node.access == true)
