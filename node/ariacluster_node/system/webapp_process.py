@@ -94,7 +94,8 @@ class WebApp:
         except OSError as error:
             return None, error.strerror or str(error)
         log.info("web app started", pid=process.pid)
-        assert process.stdin is not None and process.stderr is not None
+        assert process.stdin is not None
+        assert process.stderr is not None
         process.stdin.write(f"{self._token}\n".encode())
         last: deque[str] = deque(maxlen=LOGGED_LINES)
         try:
