@@ -41,7 +41,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         await refuse_strangers(request)
         check(request)
-        thread_slot.set(partial(request.app[client_limits.THREADS].slot_for, request.remote))
+        thread_slot.set(partial(client_limits.thread_of, request))
         try:
             return await client_limits.send_counted(request, await handler(request))
         finally:

@@ -6,7 +6,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ariacluster.protocol import routes as paths
-from ariacluster_node.api.client_limits import abort_connection
+from ariacluster_node.api.client_limits import abort_connection, set_authorized
 from ariacluster_node.api.peers import is_from_member
 from ariacluster_node.api.route_declarations import scope_of
 from ariacluster_node.api.services import SERVICES
@@ -45,10 +45,11 @@ async def authorization_middleware(request: web.Request, handler: Handler) -> we
     """Raise `Unauthorized` or `Forbidden` before the handler runs or the body is read."""
     request[_CONDITIONS] = {}
     scope = "public" if request.match_info.http_exception else scope_of(request.match_info.handler)
+    principal = principal_of(request)
     if scope == "public":
+        set_authorized(request, principal.scope is not None)
         act_as(request, Principal(None))
     else:
-        principal = principal_of(request)
         principal.require(scope)
         act_as(request, principal)
     request.app[_RUNNING][id(request)] = request
@@ -79,6 +80,8 @@ def act_as(request: web.Request, principal: Principal) -> None:
     """Make the following writes in this sender's name, and end the request when its credential ends."""
     replica.CLIENT.set(_requested_by(request, principal.token_name))
     replica.CREDENTIAL.set(principal.credential)
+    if principal.scope:
+        set_authorized(request, True)
     if not principal.is_owner:
         request[_CONDITIONS][principal.credential] = lambda lock: accepts(lock, principal.credential)
 

@@ -3,13 +3,23 @@
 `ConnectionLimiter` guards the sockets: it drops clients that open too many, send no request or don't read their response.
 TLS begins inside these limits, so a connection counts as silent during its handshake.
 The quotas in the application guard the work of the handlers: they answer with `Overloaded`, or make the request wait.
+
+A stranger may have the address of a user, through a reverse proxy or a browser. So a request is anonymous until
+`set_authorized`: its connection gives way to newer ones, and its bodies and threads are counted separately.
 """
 
 import asyncio
 import resource
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from functools import partial
 from typing import NamedTuple
 
@@ -83,8 +93,11 @@ BODIES = web.AppKey("bodies", Quota)
 RELAYS = web.AppKey("relays", Quota)
 BATCHES = web.AppKey("batches", ConcurrencyLimit)
 THREADS = web.AppKey("threads", ConcurrencyLimit)
+ANONYMOUS_BODIES = web.AppKey("anonymous_bodies", Quota)
+ANONYMOUS_THREADS = web.AppKey("anonymous_threads", ConcurrencyLimit)
 
-_BODY_BYTES = web.RequestKey("body_bytes", int)
+_AUTHORIZED = web.RequestKey("authorized", bool)
+_BODY_BYTES: web.RequestKey[Counter[Quota]] = web.RequestKey("body_bytes")
 _CONNECTION: "web.RequestKey[Connection]" = web.RequestKey("connection")
 
 
@@ -142,6 +155,17 @@ def member_of(request: web.Request) -> str | None:
     return request[_CONNECTION].member if _CONNECTION in request else None
 
 
+def set_authorized(request: web.Request, authorized: bool) -> None:
+    """Record whether the sender has shown a valid credential, or needs none."""
+    request[_AUTHORIZED] = authorized
+    if _CONNECTION in request:
+        request[_CONNECTION].is_authorized = authorized
+
+
+def is_authorized(request: web.Request) -> bool:
+    return _AUTHORIZED in request and request[_AUTHORIZED]
+
+
 # -- quotas of the handlers ----------------------------------------------------------------------------------------
 
 
@@ -151,6 +175,17 @@ def add_to(app: web.Application) -> None:
     app[RELAYS] = Quota(MAX_RELAYS, MAX_ALL_RELAYS)
     app[BATCHES] = ConcurrencyLimit(MAX_CONCURRENT_BATCHES)
     app[THREADS] = ConcurrencyLimit(MAX_THREADS)
+    app[ANONYMOUS_BODIES] = Quota(MAX_CLIENT_BODY_BYTES, 2 * MAX_CLIENT_BODY_BYTES)
+    app[ANONYMOUS_THREADS] = ConcurrencyLimit(MAX_THREADS)
+
+
+def thread_of(request: web.Request) -> AbstractAsyncContextManager[None]:
+    """Wait until the client may use a thread, and count it while the block runs."""
+    return request.app[THREADS if is_authorized(request) else ANONYMOUS_THREADS].slot_for(request.remote)
+
+
+def _body_quota(request: web.Request) -> Quota:
+    return request.app[BODIES if is_authorized(request) else ANONYMOUS_BODIES]
 
 
 def stream_of(request: web.Request) -> AbstractContextManager[None]:
@@ -165,8 +200,11 @@ def relay_of(request: web.Request) -> AbstractContextManager[None]:
 
 def take_body(request: web.Request, length: int) -> None:
     """Count received bytes until `release_body`. Raises `Overloaded`."""
-    request[_BODY_BYTES] = request.get(_BODY_BYTES, 0) + length
-    if not request.app[BODIES].take(request.remote, length):
+    quota, taken = _body_quota(request), request.setdefault(_BODY_BYTES, Counter())
+    taken[quota] += length
+    # Logins and RPC calls have their credential in the body, so strangers must not keep those from being read.
+    is_exempt = not is_authorized(request) and taken[quota] <= SMALL_INPUT_BYTES
+    if not quota.take(request.remote, length) and not is_exempt:
         raise Overloaded("request.overloaded")
 
 
@@ -174,13 +212,14 @@ async def send_counted(request: web.Request, response: web.StreamResponse) -> we
     """Send a large response now, so that it counts until the client has read it. Raises `Overloaded`, but only for a GET: the
     client of a write must learn its result."""
     if not response.prepared and (length := response.content_length or 0) > SMALL_RESPONSE_BYTES:
-        fits = request.app[BODIES].take(request.remote, length)
+        quota = _body_quota(request)
+        fits = quota.take(request.remote, length)
         try:
             if not fits and request.method == "GET":
                 raise Overloaded("request.overloaded")
             await send_now(request, response)
         finally:
-            request.app[BODIES].release(request.remote, length)
+            quota.release(request.remote, length)
     return response
 
 
@@ -195,8 +234,8 @@ async def send_now(request: web.Request, response: web.StreamResponse) -> web.St
 
 def release_body(request: web.Request) -> None:
     """Give back what `take_body` has counted, once the request has been handled."""
-    if length := request.pop(_BODY_BYTES, 0):
-        request.app[BODIES].release(request.remote, length)
+    for quota, length in request.pop(_BODY_BYTES, {}).items():
+        quota.release(request.remote, length)
 
 
 async def messages(request: web.Request, socket: web.WebSocketResponse) -> AsyncIterator[WSMessage]:
@@ -228,6 +267,8 @@ class Connection(asyncio.Protocol):
         self.opened_at = self.used_at = self._stuck_since = asyncio.get_running_loop().time()
         self._buffered = 0
         self.address = ""
+        self.is_authorized = False
+        """Of the latest request, because a proxy uses one connection for several visitors."""
         self.requests = 0
         """Requests in progress."""
         self.held = 0
@@ -282,6 +323,7 @@ class Connection(asyncio.Protocol):
     def serving(self, request: web.BaseRequest) -> Iterator[None]:
         """Count a request while the block runs."""
         self.requests += 1
+        self.is_authorized, self.used_at = False, asyncio.get_running_loop().time()
         self._body, self._body_bytes = request.content if request.body_exists else None, 0
         self.count(0)
         try:
@@ -343,12 +385,26 @@ class ConnectionLimiter:
         self._connections[handler] = self._silent[handler] = connection
         if not self._connection_quota.take(connection.address):
             unused = self._idle(connection.opened_at - UNUSED_S)
-            self._abort(next((other for other, address in unused if address == connection.address), handler))
+            own = (other for other, address in unused if address == connection.address)
+            self._abort(next(own, None) or self._oldest_anonymous(connection) or handler)
         if len(self._silent) > MAX_SILENT_CONNECTIONS:
             self._abort(oldest_of_greediest({other: known.address for other, known in self._silent.items()}))
         if len(self._connections) > self._max_connections:
-            addresses = {other: known.address for other, known in self._connections.items()}
+            anonymous_first = sorted(self._connections.items(), key=lambda item: item[1].is_authorized)
+            addresses = {other: known.address for other, known in anonymous_first if other is not handler}
             self._abort(oldest_of_greediest(dict(self._idle(connection.opened_at)) or addresses))
+
+    def _oldest_anonymous(self, rival: Connection, min_held: int = 0) -> web.RequestHandler | None:
+        """Return the connection of the same client that gives way to `rival`, among those that hold `min_held` bytes."""
+        candidates = (
+            handler
+            for handler, known in self._connections.items()
+            if known.address == rival.address
+            and known is not rival
+            and not known.is_authorized
+            and known.held >= min_held
+        )
+        return min(candidates, key=lambda handler: self._connections[handler].used_at, default=None)
 
     def _idle(self, since: float) -> Iterator[tuple[web.RequestHandler, str]]:
         """Yield the connections whose last request had ended by then, with their addresses, the oldest first."""
@@ -357,16 +413,14 @@ class ConnectionLimiter:
                 yield handler, connection.address
 
     def hold(self, handler: web.RequestHandler, length: int) -> None:
-        """Add to the bytes that a connection holds, and close it if its client has too many."""
+        """Add to the bytes that a connection holds, and close it or anonymous ones if its client has too many."""
         if (connection := self._connections.get(handler)) is not None:
             length = max(length, -connection.held)
             connection.held += length
-            if (
-                not self._memory_quota.take(connection.address, length)
-                and length > 0
-                and connection.held > SMALL_INPUT_BYTES
-            ):
-                self._abort(handler)
+            self._memory_quota.take(connection.address, length)
+            if length > 0 and connection.held > SMALL_INPUT_BYTES:
+                while handler in self._connections and not self._memory_quota.take(connection.address, 0):
+                    self._abort(self._oldest_anonymous(connection, SMALL_INPUT_BYTES) or handler)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         connection = self._connections.get(request.protocol)

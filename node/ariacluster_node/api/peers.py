@@ -36,6 +36,9 @@ HEARTBEAT_S = 3.0
 CLOSE_TIMEOUT_S = 0.5
 """Time to wait for the other node to close its side."""
 
+PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
+"""Headers that reverse proxies add, and nodes never send."""
+
 DOCUMENTS = web.AppKey("documents", Documents)
 TRANSFERS = web.AppKey("transfers", TransferServer)
 
@@ -61,6 +64,8 @@ async def join(request: web.Request) -> web.Response:
 @needs("public")
 async def exchange_nodes(request: web.Request) -> web.Response:
     """Return the nodes that this one knows, and remember the sender at the address that its connection comes from."""
+    if any(name in request.headers for name in PROXY_HEADERS):  # the node would dial the proxy's machine
+        raise Forbidden("peer.forwarded")
     sender = await parse_body(request, NodeInfo)
     address = (request.remote or sender.address).removeprefix("::ffff:")  # IPv4 address on a dual-stack socket
     sender = msgspec.structs.replace(sender, address=address)

@@ -197,9 +197,8 @@ class Aria2Methods:
         name, parameters, token = call.name, call.parameters, ""
         if parameters and isinstance(parameters[0], str) and parameters[0].startswith(TOKEN):
             token, *parameters = parameters
-        principal = (
-            Principal("downloads") if name.startswith("system.") else self._identify(token.removeprefix(TOKEN), caller)
-        )
+        is_public = name.startswith("system.")
+        principal = Principal(None) if is_public else self._identify(token.removeprefix(TOKEN), caller)
         caller.act_as(principal)
         method = self.methods.get(name)
         if method is None:
@@ -208,7 +207,8 @@ class Aria2Methods:
             raise RpcError("This GET request can only read. Use POST or a WebSocket.")
         arguments = check_parameters(parameters, method.parameters)
         try:
-            principal.require(method.scope)
+            if not is_public:
+                principal.require(method.scope)
             result = await self._run(method, arguments, caller.received_at, is_write=not name.startswith(READING))
             if name.startswith(READING):
                 self._services.authenticator.check_again()

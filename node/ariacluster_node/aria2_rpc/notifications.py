@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster_node.api.client_limits import abort_connection
+from ariacluster.protocol.host_check import same_origin
+from ariacluster_node.api.client_limits import abort_connection, is_authorized
 from ariacluster_node.aria2_rpc.json_rpc import notification
 from ariacluster_node.aria2_rpc.task_lists import RUNNING, is_active
 from ariacluster_node.state.cluster_state import Change, ClusterState
@@ -92,14 +93,18 @@ class Notifier:
 
 
 class Client:
-    """A WebSocket and its queue of messages."""
+    """A WebSocket and its queue of messages. Another website gets none while it is anonymous."""
 
     def __init__(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         self._request = request
         self._socket = socket
         self._waiting: asyncio.Queue[str] = asyncio.Queue(MAX_WAITING)
+        origin = request.headers.get("Origin")
+        self._is_foreign = origin is not None and not same_origin(origin, request.headers.get("Host", ""))
 
     def put(self, message: str) -> None:
+        if self._is_foreign and not is_authorized(self._request):
+            return
         try:
             self._waiting.put_nowait(message)
         except asyncio.QueueFull:

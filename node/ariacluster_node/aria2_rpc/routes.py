@@ -1,15 +1,17 @@
 """The paths `/jsonrpc` (POST, GET with JSONP, WebSocket) and `/rpc` (XML-RPC).
 
-The routes are public, because each call has its own token. Notifications need none, as in aria2.
+The routes are public, because each call has its own token. Notifications need none, as in aria2, except for other websites.
 """
 
 import asyncio
 import re
 import time
+from contextlib import ExitStack
 from functools import partial
 
-from aiohttp import WSMsgType, web
+from aiohttp import WSCloseCode, WSMsgType, web
 
+from ariacluster.domain.errors import Overloaded
 from ariacluster.domain.task import MAX_TEXT
 from ariacluster.protocol.quotas import client_of
 from ariacluster.protocol.routes import JSON_RPC, XML_RPC
@@ -118,6 +120,8 @@ def _follow_lock(request: web.Request) -> None:
         end_with_lock(request)
         if (principal := principal_of(request)).scope:
             act_as(request, principal)
+    elif request.app[METHODS].needs_secret:
+        client_limits.set_authorized(request, False)  # the cluster is open, but its RPC is not
 
 
 def _new_response(request: web.Request, syntax: Syntax, *, may_change: bool = True) -> Response:
@@ -138,13 +142,14 @@ def _respond(request: web.Request, body: bytes | bytearray, content_type: str, s
 
 
 async def _serve_socket(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
-    with client_limits.stream_of(request):
+    """Answer calls and send notifications. An anonymous socket counts as a stream only from its first valid call."""
+    if not request.app[METHODS].needs_secret:
+        end_with_lock(request)  # otherwise a stranger would keep the stream
+    with ExitStack() as stack:
+        if is_counted := client_limits.is_authorized(request):
+            stack.enter_context(client_limits.stream_of(request))
         await socket.prepare(request)
-        return await _answer_messages(request, socket)
-
-
-async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) -> web.StreamResponse:
-    with request.app[NOTIFIER].listening(request, socket):
+        stack.enter_context(request.app[NOTIFIER].listening(request, socket))
         async for message in client_limits.messages(request, socket):
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 break
@@ -153,5 +158,10 @@ async def _answer_messages(request: web.Request, socket: web.WebSocketResponse) 
             await socket.send_frame(bytes(response.body), WSMsgType.TEXT)
             del message, response  # otherwise an idle socket would keep them in memory
             client_limits.release_body(request)
+            if not is_counted and (is_counted := client_limits.is_authorized(request)):
+                try:
+                    stack.enter_context(client_limits.stream_of(request))
+                except Overloaded:
+                    await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
             await asyncio.sleep(0)  # aiohttp returns buffered messages without letting other work run
     return socket

@@ -62,6 +62,8 @@ def _set_lock(state: ClusterState, command: SetLock, _at: int) -> Outcome:
     _note_lock_change(state, state.lock, command.lock)
     if not (state.lock and command.lock and state.lock.password_hash == command.lock.password_hash):
         state.invitations = {key: Invitation(0, one.used) for key, one in state.invitations.items()}
+    if command.lock and not state.lock:
+        state.settings = msgspec.structs.replace(state.settings, rpc_options={})
     state.lock = command.lock
     state.access_version += 1
     return None

@@ -348,7 +348,8 @@ class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
 class SetLock(msgspec.Struct, frozen=True, tag="set_lock"):
     """Replace the lock; None opens the cluster. Refused unless the state's `access_version` is `expected_version`, so that no
     concurrent change is lost and no member slips in. A new password ends all invitations. `expected_notify`: the same check
-    for the setting `notify`; None matches any."""
+    for the setting `notify`; None matches any. Locking an open cluster resets `rpc_options`: anybody may have set them, and
+    no list of settings shows them."""
 
     lock: Lock | None
     expected_version: int

@@ -9,7 +9,7 @@ from aiohttp.test_utils import make_mocked_request
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoLeader, UnsupportedMediaType
 from ariacluster.protocol.quotas import Quota
 from ariacluster.protocol.requests import TaskCreate
-from ariacluster_node.api.client_limits import BODIES
+from ariacluster_node.api.client_limits import ANONYMOUS_BODIES
 from ariacluster_node.api.request_parsing import parse_body
 from ariacluster_node.api.responses import error_response, json_response
 
@@ -19,7 +19,7 @@ async def read(body: bytes, content_type: str = "application/json", shape: type 
     payload.feed_data(body)
     payload.feed_eof()
     app = web.Application()
-    app[BODIES] = Quota(2**20, 2**20)
+    app[ANONYMOUS_BODIES] = Quota(2**20, 2**20)
     request = make_mocked_request("POST", "/tasks", headers={"Content-Type": content_type}, payload=payload, app=app)
     return await parse_body(request, shape)
 

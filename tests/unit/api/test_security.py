@@ -217,7 +217,9 @@ async def test_one_client_cannot_use_all_connections_and_streams(
     monkeypatch.setattr(client_limits, "MAX_STREAMS", 2)
     async with served(site) as api:
         assert [(await api.ask({"Host": "nas"}, path="/events"))[0] for _ in range(3)] == [200, 200, 503]
-        await api.line()
+        silent = await api.line()
+        assert (await api.ask({"Host": "nas"}))[0] == 200
+        assert await silent.ended()
         assert await (await api.line()).ended()
         api.lines[0].writer.close()
         await until(lambda: api.gate.connections < 4)
