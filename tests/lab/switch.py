@@ -18,6 +18,8 @@ LANS = ("lan1", "lan2")
 PORT_OF_HOST = "eth0"
 MDNS = 5353
 _BURST = "64kb"  # the kernel's largest segment
+_GIGABIT_BURST = "128kb"
+"""With its headers, the largest segment exceeds `_BURST`, so tc splits it into packets. At 1 Gbit/s, that takes most of a core."""
 _QUEUE = "100ms"
 
 _RULES = """table bridge lab
@@ -151,4 +153,5 @@ def _limit(port: str, rate: str) -> None:
         run(*f"tc qdisc replace dev {port} root pfifo_fast".split())
         run(*f"tc qdisc del dev {port} root".split())
     else:
-        run(*f"tc qdisc replace dev {port} root tbf rate {rate} burst {_BURST} latency {_QUEUE}".split())
+        burst = _GIGABIT_BURST if rate.endswith("gbit") else _BURST
+        run(*f"tc qdisc replace dev {port} root tbf rate {rate} burst {burst} latency {_QUEUE}".split())

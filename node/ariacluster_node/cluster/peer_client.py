@@ -66,7 +66,7 @@ FILE_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=3.0, sock_read=60.
 FILE_BUFFER = 128 * 1024
 """Bytes of a file that are read ahead for each reader."""
 
-WAKE_BYTES = 128 * 1024
+WAKE_BYTES = 256 * 1024
 """Bytes of a large response that the kernel collects before it wakes the event loop."""
 
 TLS_RECORD_BYTES = 16 * 1024 + 256

@@ -28,7 +28,11 @@ log = structlog.get_logger()
 
 PIECE_BYTES = 1 << 20
 PIECES_IN_FLIGHT = 2
-"""The largest request, and how many are under way while one is written. An interruption loses no more than these."""
+"""The largest request, and how many are under way on a slow link. An interruption loses no more than these."""
+
+MAX_PIECES_IN_FLIGHT, READ_AHEAD_S = 8, 0.2
+"""A fast link gets as many pieces as it carries in this time, up to that number. With two, it would be idle whenever a
+disk or a hash is a few milliseconds late."""
 
 MAX_MISMATCHES = 3
 """Blocks of one file that are fetched again before the transfer fails."""
@@ -194,7 +198,7 @@ class Transfer:
         check: asyncio.Task[_Damage | None] | None = None
         try:
             while True:
-                for number, offset, length in islice(pieces, PIECES_IN_FLIGHT - len(flight)):
+                for number, offset, length in islice(pieces, max(0, self._window() - len(flight))):
                     flight.append((number, offset, asyncio.create_task(self._read(number, offset, length))))
                 if not flight:
                     break
@@ -220,6 +224,12 @@ class Transfer:
             await asyncio.gather(*tasks, return_exceptions=True)
         for number in self._files:
             await self._reject(await self._check(number, is_complete))
+
+    def _window(self) -> int:
+        """Return how many pieces should be under way at the current speed."""
+        since = asyncio.get_running_loop().time() - READ_AHEAD_S
+        latest = islice(reversed(self._received), MAX_PIECES_IN_FLIGHT)
+        return max(PIECES_IN_FLIGHT, sum(length for at, length in latest if at > since) // PIECE_BYTES)
 
     async def _read(self, number: int, offset: int, length: int) -> bytes:
         parts = []
