@@ -178,7 +178,7 @@ class Node:
         self._settings = msgspec.structs.replace(settings, tls_port=listener.getsockname()[1])
 
     def _open_consensus_socket(self) -> None:
-        """Anyone may connect, because Raft reads no message until the peer has proved that it knows the cluster's key."""
+        """Anyone may connect, because Raft reads no message until the peer has shown a member's certificate."""
         self._consensus_socket = listening_sockets.listen(
             self._settings.bind, self._settings.consensus_port, "consensus"
         )

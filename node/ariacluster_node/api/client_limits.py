@@ -268,7 +268,7 @@ class Connection(asyncio.Protocol):
         self._buffered = 0
         self.address = ""
         self.is_authorized = False
-        """Of the latest request, because a proxy uses one connection for several visitors."""
+        """Follows the latest request, because a proxy uses one connection for several visitors."""
         self.requests = 0
         """Requests in progress."""
         self.held = 0

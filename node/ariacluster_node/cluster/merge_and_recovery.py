@@ -1,7 +1,7 @@
 """Move this node into another cluster with all its state, while its downloads continue.
 
-There are four reasons to move: a new node that is alone finds another cluster of its name; a user merges two clusters; a user
-recovers a cluster that lost its majority (`recover`), as a new cluster; the other members of that one come back.
+A node moves if it is new and alone and finds another cluster of its name; if a user invites it, or merges two clusters; if a
+user recovers a cluster that lost its majority (`recover`), as a new cluster; or if it comes back after such a recovery.
 `wait_for_merge` returns the target, and `switch_to` moves:
 
 1. The consensus of the old cluster is stopped, so its state doesn't change any more.
@@ -82,6 +82,7 @@ MERGE_TIMEOUT_S = 20.0
 """Seconds that a request waits for the move. It continues after that."""
 
 _EXCLUSIONS = ("join.removed", "join.locked", "join.wrong_secret")
+"""The refusals which mean that this node is no longer a member."""
 
 
 class ClusterMerge:

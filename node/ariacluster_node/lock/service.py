@@ -76,7 +76,7 @@ class LockService:
         self._clock = clock
         self._guesses = PasswordGuesses(clock)
         self._changing = asyncio.Lock()
-        """Of concurrent changes only one succeeds per attempt, so they take turns."""
+        """Changes take turns, because only one of several concurrent ones would succeed."""
 
     def plan(self) -> LockPlanResource:
         """Return the things that the owner has to check before `lock`."""
