@@ -19,7 +19,7 @@ PORT_OF_HOST = "eth0"
 MDNS = 5353
 _BURST = "64kb"  # the kernel's largest segment
 _GIGABIT_BURST = "128kb"
-"""With its headers, the largest segment exceeds `_BURST`, so tc splits it into packets. At 1 Gbit/s, that takes most of a core."""
+"""With its headers, the largest segment exceeds `_BURST`, so tc splits it. At 1 Gbit/s, that takes most of a core."""
 _QUEUE = "100ms"
 
 _RULES = """table bridge lab
