@@ -105,7 +105,7 @@ OUTGOING = "X-AriaCluster-Outgoing"
 chooses its target, so nodes let it only read."""
 
 PEER_CLUSTER = "X-AriaCluster-Cluster"
-"""Id of the cluster for which a node sends a request. It keeps its certificate when it moves to another one."""
+"""Fingerprint of the cluster for which a node sends a request. It keeps its certificate when it moves to another one."""
 
 PROBLEM_CODE = "X-AriaCluster-Code"
 """Error code of a refused WebSocket, whose response body clients cannot read."""

@@ -213,7 +213,7 @@ class Node:
             partial(local_nodes.is_marked, settings.cluster),
         )
         self._peer_client = HttpPeerClient(
-            self._peer_tls, self._peer_addresses, lambda: self._wiring.local_node.cluster_id
+            self._peer_tls, self._peer_addresses, lambda: self._wiring.local_node.cluster_fingerprint
         )
         await self._peer_client.start()
         self._cleanup.push_async_callback(self._peer_client.stop)
@@ -403,7 +403,7 @@ class Node:
             self._wiring.replica,
             me=self._node_id,
             listen=self._consensus_socket,
-            cluster_id=membership.cluster_id,
+            cluster_id=membership.fingerprint,
             tls=self._peer_tls,
             addresses={node: address for node, address in membership.peers.items() if node != self._node_id},
             bootstrap=self._wiring.local_node.creates_log,

@@ -203,7 +203,10 @@ async def refuse_strangers(request: web.Request) -> None:
     private = await request.app[SERVICES].home_networks.is_private()
     if is_from_member(request):
         # A member that has moved may act for strangers now. It can only find this node, so that one can follow the other.
-        has_moved = request.headers.get(paths.PEER_CLUSTER, "") not in ("", request.app[SERVICES].local_node.cluster_id)
+        has_moved = request.headers.get(paths.PEER_CLUSTER, "") not in (
+            "",
+            request.app[SERVICES].local_node.cluster_fingerprint,
+        )
         if has_moved and request.path not in (paths.PEER_NODES, paths.PEER_LOCATION):
             raise NotReady("peer.other_cluster")
         return

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError, ConfigError, Forbidden, NoLeader, StartFailed
+from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -84,15 +85,21 @@ class Bootstrap:
         return membership
 
     async def request_join(
-        self, api_address: str, *, code: str = "", pinned: bool = False, disconnected: bool = False
+        self,
+        api_address: str,
+        *,
+        code: str = "",
+        pinned: bool = False,
+        disconnected: bool = False,
+        companions: tuple[Member, ...] = (),
     ) -> JoinResponse:
         """Ask a node to admit this one, with an invitation `code` or else the join secret. `pinned`: only if this node knows
-        its certificate. `disconnected`: see `JoinRequest`.
+        its certificate. `disconnected`, `companions`: see `JoinRequest`.
 
         Logs and raises the refusal. It is `Forbidden` if either node lacks the credential that the other one requires.
         """
         try:
-            return await self._exchange_proofs(api_address, code, pinned, disconnected)
+            return await self._exchange_proofs(api_address, code, pinned, disconnected, companions)
         except AriaClusterError as error:
             self._log_once(api_address, error.detail)
             self._report_wait(api_address, message("join.waiting", address=api_address, reason=error.message))
@@ -102,8 +109,13 @@ class Bootstrap:
                 self._leaderless_since = self._clock.monotonic()
             raise
 
-    async def _exchange_proofs(self, api_address: str, code: str, pinned: bool, disconnected: bool) -> JoinResponse:
-        local_node, key = self._local_node, join_key(code or self._settings.join_secret)
+    async def _exchange_proofs(
+        self, api_address: str, code: str, pinned: bool, disconnected: bool, companions: tuple[Member, ...]
+    ) -> JoinResponse:
+        local_node = self._local_node
+        # Strangers can steer an open cluster, so its member uses the secret only to leave it while it is alone and empty.
+        may_use_secret = local_node.access.lock is not None or local_node.leaving
+        key = join_key(code or (self._settings.join_secret if may_use_secret else ""))
         locked = bool(local_node.access.lock if local_node.membership else self._settings.password)
         if locked and not (key or pinned):
             raise Forbidden("join.needs_code")
@@ -119,6 +131,7 @@ class Bootstrap:
             locked=locked,
             from_cluster=local_node.membership.cluster_id if local_node.membership else "",
             disconnected=disconnected,
+            companions=companions,
         )
         response = await self._peer_client.request_join(api_address, channel.member, request)
         if key and not pinned and not channel.proven_key("response", response.proof, [key]):
@@ -213,7 +226,7 @@ class Bootstrap:
             *self._discovered.addresses_of(me.id),
             *self._discovered.duplicate_ids,
         } - {me.api_address}
-        for other in await self._discovered.exchange_nodes(elsewhere):
+        for other in await self._discovered.exchange_nodes(elsewhere, pinned=True):
             if other.node_id == me.id and other.run_id != self._local_node.run_id:
                 raise StartFailed(
                     f"This node ({me.id}) is already running as {other.node_name} at {other.api_address}. Was its data folder "

@@ -34,6 +34,8 @@ class PendingImport(msgspec.Struct, frozen=True, kw_only=True):
     source: str
     target: str
     chunks: list[bytes]
+    recovers: bool = False
+    """Whether this node has created `target` to replace `source`."""
 
 
 class Permission(NamedTuple):

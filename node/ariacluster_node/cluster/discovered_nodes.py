@@ -152,14 +152,15 @@ class DiscoveredNodes:
             if itself:
                 self._own_reports[report.node_id] = self._reported[key]
 
-    async def exchange_nodes(self, api_addresses: Iterable[str]) -> list[NodeInfo]:
-        """Exchange known nodes with the nodes at these addresses (`host:port`). Return those that answer."""
+    async def exchange_nodes(self, api_addresses: Iterable[str], *, pinned: bool = False) -> list[NodeInfo]:
+        """Exchange known nodes with the nodes at these addresses (`host:port`). Return those that answer.
+        `pinned`: they must have a member's certificate."""
         slots = asyncio.Semaphore(MAX_CONCURRENT)
 
         async def exchange_with(api_address: str) -> NodeInfo | None:
             async with slots:
                 try:
-                    known = await self._peer_client.exchange_nodes(api_address, self._announcement())
+                    known = await self._peer_client.exchange_nodes(api_address, self._announcement(), pinned=pinned)
                 except AriaClusterError as error:
                     log.debug("peer exchange failed", api_address=api_address, reason=error.detail)
                     return None

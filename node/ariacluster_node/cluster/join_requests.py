@@ -144,7 +144,10 @@ class JoinRequests:
             raise Forbidden("join.wrong_code" if request.invited else "join.wrong_secret")
         if request.locked and self._local_node.access.lock is None:
             raise Forbidden("join.open")
-        command = Admit(request.member, key) if request.invited else Admit(request.member, knows_secret=bool(key))
+        if request.invited:
+            command = Admit(request.member, key, companions=request.companions)
+        else:
+            command = Admit(request.member, knows_secret=bool(key))
         # The state machine decides. This check only keeps strangers from filling the log.
         if refusal := check_admission(self._replica.committed, command, self._clock.now()):
             raise by_code(refusal.code)(refusal.detail)

@@ -90,6 +90,10 @@ class LocalNode:
         return self.membership.cluster_id if self.membership else ""
 
     @property
+    def cluster_fingerprint(self) -> str:
+        return self.membership.fingerprint if self.membership else ""
+
+    @property
     def creates_log(self) -> bool:
         """Whether this node starts the cluster's log: it knows no other member. Irrelevant if a log exists."""
         return self.membership is not None and not set(self.membership.peers) - {self.member.id}

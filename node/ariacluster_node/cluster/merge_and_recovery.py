@@ -122,6 +122,8 @@ class ClusterMerge:
         if local_node.membership is None:
             self._invitations.clear()  # the bootstrap uses them
         self._moves_alone = False
+        self._recovered = ""
+        """The fingerprint of the cluster that `recover` has created."""
         self._decided_under: Access | None = None
         """The members and the lock at the time when this node began to look for its target."""
 
@@ -135,7 +137,7 @@ class ClusterMerge:
         while not self._target.done():
             access = self._local_node.access
             if (into := await self._find_target()) and not self._target.done():
-                self._decided_under = access
+                self._decided_under = None if self._moves_alone else access  # an invitation is the owner's decision
                 self._target.set_result(into)
             await asyncio.wait({self._target}, timeout=until_next(POLL_INTERVAL_S))
         return self._target.result()
@@ -333,10 +335,14 @@ class ClusterMerge:
     async def _request_join(self, target: Join, own: Membership, code: str = "") -> Membership:
         """Return the membership from the first node that admits this one. Raises `Conflict`, with the reason if it is the
         credential."""
+        me, members = self._local_node.member, self._replica.committed.members
+        companions = tuple(member for member in members.values() if code and member.id != me.id)
         reason = message("merge.refused", id=target.nodes[0].cluster_id)
         for node in target.nodes:
             try:
-                membership = (await self._bootstrap.request_join(node.api_address, code=code)).membership
+                membership = (
+                    await self._bootstrap.request_join(node.api_address, code=code, companions=companions)
+                ).membership
             except AriaClusterError as error:
                 reason = error.message if isinstance(error, Forbidden) else reason
                 continue
@@ -375,12 +381,13 @@ class ClusterMerge:
             raise NotReady("cluster.not_joined")
         nodes = self.find_cluster(into)
         await self._replica.catch_up()  # without a majority, this would only use up the invitation
-        current = self._replica.committed.access_version
+        # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
+        expected_version = None if code else self._replica.committed.access_version
         if members is not None and self._replica.committed.members.keys() - members:
             raise Conflict("refused.access_changed", field="members")
         membership = await self._request_join(Join(nodes), own, code)
         self._merged.clear()
-        await self._replica.change(MergeInto(_without_credentials(membership), current))
+        await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
         await self._wait_until_merged()
 
     async def recover(self) -> None:
@@ -397,7 +404,7 @@ class ClusterMerge:
         )
         log.warning("recovering as new cluster", cluster=into.cluster_id, recovered_from=into.recovered_from)
         self._merged.clear()
-        self._decided_under = self._local_node.access
+        self._decided_under, self._recovered = self._local_node.access, into.fingerprint
         self._target.set_result(into)
         await self._wait_until_merged()
 
@@ -450,12 +457,14 @@ class ClusterMerge:
         taken = snapshot.take(await self._pack(into))
         # The state lacks the removals that this node has only heard of.
         trusted = [self._local_node.member.id] if self._moves_alone else self._local_node.access.certificates
-        if self._moves_alone or self._local_node.access.version > taken.access_version:
+        if self._moves_alone or self._local_node.access.lock:
             taken = msgspec.structs.replace(taken, members={n: m for n, m in taken.members.items() if n in trusted})
         chunks = await asyncio.to_thread(self._reencrypted, taken, bytes.fromhex(left.key), bytes.fromhex(into.key))
         # The members that stay behind can still merge their cluster later.
         source = f"{left.cluster_id}/{self._local_node.member.name}" if self._moves_alone else left.cluster_id
-        return PendingImport(source=source, target=into.cluster_id, chunks=chunks)
+        return PendingImport(
+            source=source, target=into.cluster_id, chunks=chunks, recovers=into.fingerprint == self._recovered
+        )
 
     def _reencrypted(self, taken: snapshot.Snapshot, old: bytes, new: bytes) -> list[bytes]:
         return list(log_codec.encode_snapshot(self._credentials.reencrypt(taken, old, new)))
@@ -468,18 +477,20 @@ class ClusterMerge:
             state = await asyncio.to_thread(log_codec.decode_snapshot, pending_import.chunks)
             # After a merge all members bring the same state, so one import is enough. After a recovery they differ.
             if state.successor is None or not self._replica.committed.merged_clusters.get(pending_import.source):
-                await self._import_saved(state, pending_import.source)
+                await self._import_saved(state, pending_import.source, recovers=pending_import.recovers)
             await self._data_folder.drop_pending_import()
             log.info("state imported", tasks=len(state.tasks), source=pending_import.source)
         self._replica.import_done = True
         self._merged.set()
 
-    async def _import_saved(self, state: ClusterState, source: str) -> None:
+    async def _import_saved(self, state: ClusterState, source: str, *, recovers: bool = False) -> None:
         own = self._local_node.membership
         recovered = own is not None and own.recovered_from == source
-        if self._local_node.access.lock and not (state.lock or recovered):
-            state = await asyncio.to_thread(restrict_import, state, self._replica.committed.tasks)
-        commands = export_commands(state, source, recovered=recovered)
+        lock = self._replica.committed.lock
+        if lock and not (recovers or (state.lock and state.lock.signing_key == lock.signing_key)):
+            shared_until = own.created_at if own and recovered else 0
+            state = await asyncio.to_thread(restrict_import, state, self._replica.committed.tasks, shared_until)
+        commands = export_commands(state, source, recovered=recovered, recovers=recovers)
         while batch := list(islice(commands, CHUNK_SIZE)):
             await self._import_commands(batch)
 
@@ -514,7 +525,7 @@ def _is_new(into: Membership, own: Membership) -> bool:
 
 
 def _without_credentials(into: Membership) -> Membership:
-    """Return the membership for this cluster's log, which strangers may read if the merge is refused. Nothing opens its lock,
+    """Return the membership for this cluster's log, which strangers may be able to read. Nothing opens its lock,
     and its version is one lower, so that the log of the other cluster brings the real one."""
     access = into.access
     if access.lock is None:

@@ -174,8 +174,8 @@ class PeerClient(Protocol):
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         """Ask the node with exactly this certificate to admit this one."""
 
-    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        """Introduce this node; returns the other node first, then the nodes that it knows."""
+    async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
+        """Introduce this node; returns the other node first, then the nodes that it knows. `pinned`: only a member."""
 
     async def is_private(self, api_address: str) -> bool:
         """Ask a member whether it is away from home. `Unavailable` unless the member itself has this address."""
@@ -283,12 +283,12 @@ _Security = Literal["mutual", "plain"] | aiohttp.Fingerprint
 
 
 class HttpPeerClient:
-    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`. `cluster_id` returns that of this node."""
+    """Implement `PeerClient` over HTTP, with the certificates of `peer_tls`. `cluster` returns `Membership.fingerprint`."""
 
     def __init__(
-        self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None, cluster_id: Callable[[], str] = str
+        self, peer_tls: PeerTls, peer_addresses: PeerAddresses | None = None, cluster: Callable[[], str] = str
     ) -> None:
-        self._cluster_id = cluster_id
+        self._cluster = cluster
         self._peer_tls = peer_tls
         self._peer_addresses = peer_addresses or PeerAddresses()
         self._session: aiohttp.ClientSession | None = None
@@ -341,11 +341,12 @@ class HttpPeerClient:
                 self._peer_addresses.accept(reply.source, [address])
         return response
 
-    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
-        try:
-            reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT, "plain")
-        except Forbidden:  # a private laptop answers only its members
-            reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
+    async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
+        reply = None
+        if not pinned:
+            with suppress(Forbidden):  # a private laptop answers only its members
+                reply = await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT, "plain")
+        reply = reply or await self._post_json(api_address, routes.PEER_NODES, own, NODES_TIMEOUT)
         nodes = _decode(reply.body, list[NodeInfo], api_address)
         host, _, port = api_address.rpartition(":")
         # The address that answered is right, whatever the node believes its address to be.
@@ -474,7 +475,7 @@ class HttpPeerClient:
     def _require_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             raise Unavailable("node_error.stopping")
-        self._session.headers[routes.PEER_CLUSTER] = self._cluster_id()
+        self._session.headers[routes.PEER_CLUSTER] = self._cluster()
         return self._session
 
     async def _url(self, api_address: str, target: str, scheme: str = "https") -> URL:

@@ -89,7 +89,8 @@ class Authenticator:
     def _is_session(self, secret: str, lock: Lock) -> bool:
         content, _, signature = secret.rpartition(".")
         is_signed = secret.isascii() and hmac.compare_digest(signature, _sign(content, lock))
-        return is_signed and self._clock.now() < int(content.partition(".")[0])
+        # A lock without a password only stands in for the real one during a merge, and its key is no secret.
+        return is_signed and bool(lock.password_hash) and self._clock.now() < int(content.partition(".")[0])
 
 
 def digest_of(token: str) -> bytes:

@@ -69,14 +69,14 @@ class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     """A task as this node has left it; None if it was removed, and then `with_data` says whether its files are deleted.
 
     `base`: the task before the first change, or as it was submitted. `has_run_control`: there was a `RunControl` since.
-    `was_open`: this node had no lock at the first change.
+    `login_digest`: that of this node's lock at the first change; empty if it had none.
     """
 
     task: Task | None
     base: Task
     with_data: bool = False
     has_run_control: bool = False
-    was_open: bool = False
+    login_digest: bytes = b""
 
 
 class LocalTable:
@@ -153,13 +153,19 @@ class LocalTable:
         before, after = change
         task = after or before
         assert task is not None
-        known = self.changes.get(task.id) or LocalChange(task=None, base=before or task, was_open=not self.state.lock)
+        known = self.changes.get(task.id) or LocalChange(
+            task=None, base=before or task, login_digest=_login_digest(self.state)
+        )
         self._changed.add(task.id)
         self.changes[task.id] = replace(known, task=after, with_data=self.state.removed_ids.get(task.id, False))
         if before is not None and before.state is TaskState.PENDING:
             self.queue.discard(before)
         if after is not None and after.state is TaskState.PENDING:
             self.queue.add(after)
+
+
+def _login_digest(state: ClusterState) -> bytes:
+    return state.lock.login_digest if state.lock else b""
 
 
 def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
@@ -180,7 +186,8 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
     conflict, the task has changed once more: ask again."""
     for change in changes:
         base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
-        if cluster.lock and change.was_open and known is not None and known.created_at != base.created_at:
+        had_other_lock = cluster.lock and change.login_digest != _login_digest(cluster)
+        if had_other_lock and known is not None and known.created_at != base.created_at:
             continue  # a stranger may have chosen the id, to replace or delete a task that this node has never seen
         if own is None and known is not None:
             yield Remove(base.id, change.with_data)

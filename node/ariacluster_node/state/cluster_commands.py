@@ -104,6 +104,8 @@ def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
         return refusal
     if key := command.invitation:
         state.invitations = state.invitations | {key: msgspec.structs.replace(state.invitations[key], used=True)}
+        for companion in command.companions:
+            state.put_member(state.members.get(companion.id) or msgspec.structs.replace(companion, joined_at=at))
     # It must not vote before it has a log, which it reports by registering.
     state.put_member(msgspec.structs.replace(command.member, joined_at=at, joining=True, vote_released=True))
     state.note(Kind.NODE_JOINED, command.member.id)
@@ -235,8 +237,8 @@ def _mark_notified(state: ClusterState, command: MarkNotified, _at: int) -> Outc
 def _import_member(state: ClusterState, command: ImportMember, at: int) -> Outcome:
     member, known = command.member, state.members.get(command.member.id)
     if known is None:
-        if state.lock and command.source in state.merged_clusters:
-            return _LOCKED  # a node that comes late may not know that this member was removed
+        if state.lock and (not command.recovers or command.source in state.merged_clusters):
+            return _LOCKED
         state.put_member(msgspec.structs.replace(member, joined_at=at))
     elif command.source not in state.merged_clusters and (known.limits, known.drain_until) == (NodeLimits(), None):
         state.put_member(msgspec.structs.replace(known, limits=member.limits, drain_until=member.drain_until))

@@ -365,11 +365,13 @@ class Invite(msgspec.Struct, frozen=True, tag="invite"):
 
 class Admit(msgspec.Struct, frozen=True, tag="admit"):
     """Add a member that has asked to join, so that the others accept its certificate. A locked cluster requires the key of
-    an `invitation`, which is used up, or that the node `knows_secret`."""
+    an `invitation`, which is used up, or that the node `knows_secret`. An invitation also admits the `companions`: the other
+    members of a cluster that a user merges."""
 
     member: Member
     invitation: bytes = b""
     knows_secret: bool = False
+    companions: tuple[Member, ...] = ()
 
 
 class SetRemoving(msgspec.Struct, frozen=True, tag="set_removing"):
@@ -445,10 +447,12 @@ class MarkNotified(msgspec.Struct, frozen=True, tag="mark_notified"):
 
 class ImportMember(msgspec.Struct, frozen=True, tag="import_member"):
     """Add a member of the cluster `source`, which is merged into this one. If the member is here already, it gets its
-    limits and drain back, but only before `ImportCluster`: later ones may be outdated."""
+    limits and drain back, but only before `ImportCluster`: later ones may be outdated. A locked cluster adds it only for
+    the node that `recovers` it, because others may come from a cluster that strangers could join."""
 
     member: Member
     source: str = ""
+    recovers: bool = False
 
 
 class ImportCluster(msgspec.Struct, frozen=True, tag="import_cluster"):

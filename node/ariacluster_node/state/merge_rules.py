@@ -1,6 +1,6 @@
 """Merge two clusters: export state as commands, resolve conflicting tasks."""
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
 
 import msgspec
@@ -82,27 +82,33 @@ EVENTS_PER_COMMAND = 8
 """An event has less than 4 KB."""
 
 
-def restrict_import(state: ClusterState, taken_ids: Container[str]) -> ClusterState:
-    """Return the part of an open cluster's state that a locked one accepts: members, and tasks whose ids are not taken.
+def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_until: int) -> ClusterState:
+    """Return the part of a state that a cluster with another lock accepts: members, statistics, and tasks with new ids.
+    It may change or remove an `existing` task only if that was created before a recovery at `shared_until` (ms; 0: none).
 
     A stranger may have written the rest. A removal would delete files, and a setting could send them notifications.
     """
     restricted = ClusterState()
     restricted.members, restricted.usage, restricted.successor = state.members, state.usage, state.successor
     for task in state.tasks.values():
-        if task.id not in taken_ids:
+        if (known := existing.get(task.id)) is None or known.created_at < shared_until:
             restricted.load(task)
+    for task_id, with_data in state.removed_ids.items():
+        if (known := existing.get(task_id)) and known.created_at < shared_until:
+            restricted.note_removed(task_id, with_data)
     return restricted
 
 
-def export_commands(state: ClusterState, cluster_id: str, *, recovered: bool = False) -> Iterator[Command]:
+def export_commands(
+    state: ClusterState, cluster_id: str, *, recovered: bool = False, recovers: bool = False
+) -> Iterator[Command]:
     """Return the commands that import the whole state of the cluster `cluster_id` into another
-    cluster. `recovered`: that one replaces it, and continues its history.
+    cluster. `recovered`: that one replaces it, and continues its history. `recovers`: see `ImportMember`.
 
     Proposing them again, also by another member, changes nothing. Members come first, because tasks refer to them; the
     `RecordMerge` commands come last, because they say that everything is there.
     """
-    yield from (ImportMember(member, cluster_id) for member in state.members.values())
+    yield from (ImportMember(member, cluster_id, recovers) for member in state.members.values())
     yield ImportCluster(cluster_id, state.settings, state.history.seq if recovered else None)
     if recovered:
         # Imported tasks get new numbers, so `seqs` would name the wrong ones.

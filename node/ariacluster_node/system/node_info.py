@@ -1,6 +1,8 @@
 """A node's announcement of itself, its request to join a cluster, and the membership that it gets."""
 
+import hashlib
 import re
+from typing import Annotated
 
 import msgspec
 
@@ -9,6 +11,9 @@ from ariacluster_node.system.access import Access
 
 _CLUSTER_ID = re.compile(r"[0-9A-Za-z_-]{1,64}")
 """Cluster ids are part of folder and file names on the nodes."""
+
+ShortText = Annotated[str, msgspec.Meta(max_length=255)]
+"""Anybody can send announcements, and nodes keep them and pass them on."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -23,20 +28,20 @@ class NodeInfo(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     the id of the cluster that it was recovered from.
     """
 
-    node_id: str
-    node_name: str
-    cluster_name: str
-    cluster_id: str = ""
-    address: str
+    node_id: ShortText
+    node_name: ShortText
+    cluster_name: ShortText
+    cluster_id: ShortText = ""
+    address: ShortText
     port: int
     raft_port: int = 0
-    version: str = ""
+    version: ShortText = ""
     members: int = 0
     created_at: int = 0
     single_node: bool = False
-    recovered_from: str = ""
+    recovered_from: ShortText = ""
     invited: bool = False
-    run_id: str = ""
+    run_id: ShortText = ""
 
     @property
     def api_address(self) -> str:
@@ -55,7 +60,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     `signature` shows that it has the key of its certificate. `proof`: of an invitation code if it is `invited`, otherwise of
     the join secret; see `join_proofs`. `locked`: it must not end up in an open cluster. `from_cluster`: the cluster that it
     belongs to and whose tasks it brings along; empty for a new node. `disconnected`: it has lost contact with that cluster,
-    and asks only for that one or its successor.
+    and asks only for that one or its successor. `companions`: see `Admit`.
     """
 
     member: Member
@@ -66,6 +71,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     locked: bool = False
     from_cluster: str = ""
     disconnected: bool = False
+    companions: tuple[Member, ...] = ()
 
 
 class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -93,6 +99,12 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def __post_init__(self) -> None:
         if not _CLUSTER_ID.fullmatch(self.cluster_id) or len(self.key) < 2 or not bytes.fromhex(self.key):
             raise ValueError("cluster_id must be letters and digits, and key must be hex digits")
+
+    @property
+    def fingerprint(self) -> str:
+        """Identifies the cluster between its members. Unlike the public id, a stranger who leads a member into a made-up
+        membership can't choose it."""
+        return hashlib.sha256(f"{self.cluster_id} {self.key}".encode()).hexdigest()[:32]
 
     def __repr__(self) -> str:  # without the key, which must never be logged
         return f"Membership(cluster_id={self.cluster_id!r}, cluster_name={self.cluster_name!r}, peers={self.peers!r})"

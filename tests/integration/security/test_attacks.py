@@ -19,6 +19,7 @@ import psutil
 import pytest
 import pytest_asyncio
 from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from ariacluster.domain.errors import NotFound, NotReady
 from ariacluster.domain.member import Member
@@ -118,7 +119,7 @@ async def admitted(node: Node) -> Membership:
 
 async def write_to_log(leader: Node, membership: Membership, *commands: Command) -> None:
     """Append commands to the log without validation."""
-    rogue = await Rogue.dials(leader.port + 1, membership.cluster_id, identity_of(MALLORY))
+    rogue = await Rogue.dials(leader.port + 1, membership.fingerprint, identity_of(MALLORY))
     for number, command in enumerate(commands):
         proposal = Proposal(id=f"{random.getrandbits(64):016x}", at=0, node=MALLORY, commands=(command,))
         rogue.send(messages.encode([messages.ForwardProposal(number, b"\0" + log_codec.encode_proposal(proposal))]))
@@ -524,15 +525,35 @@ async def test_tracker_passkey_is_not_shown(node: Node) -> None:
 
 
 async def test_member_that_has_moved_to_another_cluster_gets_nothing(node: Node) -> None:
-    own = (await admitted(node)).cluster_id
+    own = await admitted(node)
     tls = PeerTls(identity_of(MALLORY))
     tls.trust({(identity := await DataFolder(node.data).identity()).node_id: identity.certificate})
-    for cluster_id, error in ((own, NotFound), ("another", NotReady)):
-        client = HttpPeerClient(tls, cluster_id=partial(str, cluster_id))
+    for membership, error in ((own, NotFound), (msgspec.structs.replace(own, key="00"), NotReady)):
+        client = HttpPeerClient(tls, cluster=partial(str, membership.fingerprint))
         await client.start()
         with pytest.raises(error):
             await client.fetch_files(node.address, "f" * 16)
         await client.stop()
+
+
+async def test_stranger_cannot_pose_as_a_copy_of_a_starting_node(node: Node) -> None:
+    port, folder = ports.free_ports(1), DataFolder(node.data)
+    own = (await folder.identity()).node_id
+    claim = {"node_id": own, "node_name": "x", "cluster_name": node.cluster, "address": "127.0.0.1", "port": port}
+    assert (await node.post(routes.PEER_NODES, claim | {"node_name": "x" * 1000}))[0] == 400
+    await node.stop()
+    saved = await folder.membership()
+    assert saved
+    await folder.save_membership(msgspec.structs.replace(saved, api_addresses={own: f"127.0.0.1:{port}"}))
+
+    async def exchange_nodes(_: web.Request) -> web.Response:
+        return web.json_response([claim])
+
+    app = web.Application()
+    app.router.add_post(routes.PEER_NODES, exchange_nodes)
+    async with TestServer(app, port=port):
+        await node.start("--no-mdns")
+        await node.ready()
 
 
 async def test_removed_member_is_out_although_it_knows_the_cluster_key(node: Node) -> None:

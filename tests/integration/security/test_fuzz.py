@@ -83,7 +83,7 @@ async def test_messages_of_a_hostile_member_do_not_stop_the_consensus(node: Node
     kinds = get_args(messages.Message)
 
     async def talk() -> None:
-        rogue = await Rogue.dials(node.port + 1, membership.cluster_id, identity_of(MALLORY))
+        rogue = await Rogue.dials(node.port + 1, membership.fingerprint, identity_of(MALLORY))
         try:
             for _ in range(20):
                 kind = chance.choice(kinds)

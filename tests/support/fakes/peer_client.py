@@ -53,7 +53,7 @@ class FakePeerClient:
     async def request_join(self, api_address: str, certificate: bytes, join_request: JoinRequest) -> JoinResponse:
         return await (await self._call("request_join", api_address)).join_requests.answer(join_request)
 
-    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+    async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         return (await self._call("exchange_nodes", api_address)).local_node.exchange_nodes(own)
 
     async def is_private(self, api_address: str) -> bool:

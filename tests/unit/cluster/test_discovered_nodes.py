@@ -29,7 +29,7 @@ class FakePeers(FakePeerClient):
         self.asked: list[tuple[str, NodeInfo]] = []
         self.most = self._now = 0
 
-    async def exchange_nodes(self, api_address: str, own: NodeInfo) -> list[NodeInfo]:
+    async def exchange_nodes(self, api_address: str, own: NodeInfo, *, pinned: bool = False) -> list[NodeInfo]:
         self.asked.append((api_address, own))
         self._now += 1
         self.most = max(self.most, self._now)

@@ -18,7 +18,6 @@ from ariacluster_node.state.commands import (
     ImportMember,
     MergeInto,
     Proposal,
-    RecordMerge,
     Refusal,
     Register,
     Remove,
@@ -27,6 +26,7 @@ from ariacluster_node.state.commands import (
     Unregister,
     UpdateSettings,
 )
+from ariacluster_node.state.merge_rules import restrict_import
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.node_info import JoinResponse
 from ariacluster_node.system.passwords import create_lock, verify_password
@@ -120,7 +120,6 @@ async def test_invited_node_refuses_an_impostor(
 
 async def test_log_admits_nobody_for_a_member_that_missed_the_lock(locked: SiteNode) -> None:
     stranger = member_named("x")
-    await locked.replica.change(RecordMerge(ALONE))
     for command in (Admit(stranger), Register(stranger), ImportMember(stranger, ALONE)):
         with pytest.raises(Forbidden):
             await locked.replica.change(command)
@@ -139,6 +138,8 @@ async def test_first_start_with_password_is_never_open(world: World) -> None:
     assert all(locks)
     assert first.replica.state.lock and verify_password("correct horse", first.replica.state.lock.password_hash)
     await join(world, "a", first.api_address, join_secret=SECRET)
+    with pytest.raises(Forbidden, match="is locked"):  # a stranger could have caused this request
+        await SiteNode(world.site, "o", join_secret=SECRET).bootstrap.request_join(first.api_address)
     with pytest.raises(Forbidden, match="another join secret"):
         await admit(first, "x", secret="t" * 32)
 
@@ -210,8 +211,9 @@ async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: Si
     assert old_state.successor and old_state.successor.access.lock not in (None, locked.local_node.access.lock)
 
 
+@pytest.mark.parametrize("had_lock", [False, True])
 async def test_invited_node_that_has_run_before_brings_only_new_tasks(
-    world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
+    had_lock: bool, world: World, locked: SiteNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = await world.node("a", ALONE)
     await locked.replica.propose([Submit(U, SPEC), Submit(V, SPEC)])
@@ -224,7 +226,7 @@ async def test_invited_node_that_has_run_before_brings_only_new_tasks(
         UpdateSettings(ClusterSettings(min_free=5)),
     )
     await before.replica.propose([*planted, Submit(T, SPEC), Register(member_named("x"))])
-    await world.stop(before)
+    await world.stop(await lock(before) if had_lock else before)
     node = SiteNode(world.site, "a", membership=before.local_node.membership, invited_by=[await invite(locked)])
     await world.start(node)
     await until(lambda: T in node.replica.state.tasks)
@@ -278,3 +280,24 @@ async def test_log_corrects_a_false_list(locked: SiteNode) -> None:
     locked.local_node.learn(replace(WELCOME, access=replace(true, version=10**9, lock=None)))
     async with background_tasks(locked.local_node.run()):
         await until(lambda: locked.local_node.access == true)
+
+
+async def test_merge_without_a_code_brings_no_members(world: World, locked: SiteNode) -> None:
+    node = await world.node("a", ALONE)
+    await locked.replica.change(Admit(node.me, knows_secret=True))
+    await admit(node, "x")
+    async with background_tasks(world.lives(node)):
+        await until(lambda: node.cluster_merge._target is not None)
+        await node.cluster_merge.merge(GROWN)
+    assert set(locked.replica.state.members) == {locked.me.id, node.me.id}
+
+
+async def test_node_with_another_lock_removes_only_tasks_from_before_the_recovery(
+    world: World, locked: SiteNode
+) -> None:
+    await locked.replica.change(Submit(T, SPEC))
+    world.clock.advance(1)
+    await locked.replica.change(Submit(U, SPEC))
+    returning = ClusterState()
+    returning.removed_ids = {T: True, U: True}
+    assert restrict_import(returning, locked.replica.state.tasks, world.clock.now()).removed_ids == {T: True}
