@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import Conflict, Forbidden, NoLeader, NotReady, UnknownOutcome, by_code
+from ariacluster.domain.member import Member
 from ariacluster.protocol.resources import InvitationResource
 from ariacluster_node.cluster.cluster_choice import cluster_to_join
 from ariacluster_node.cluster.discovered_nodes import DiscoveredNodes
@@ -62,13 +63,13 @@ class JoinRequests:
         channel = Channel(node.certificate, me.certificate)
         if not is_signed_by(node.id, node.certificate, channel.transcript("request"), request.signature):
             raise Forbidden("join.bad_certificate", field="signature")
-        if not (self._is_member(request) and request.from_cluster == self._membership.cluster_id):
+        if not (self._is_member(node) and request.from_cluster == self._membership.cluster_id):
             self._check_cluster(request)
             await self._confirm_majority()
             self._check_cluster(request)  # a merge may have begun meanwhile
-            if self._is_member(request):
+            if self._is_member(node):
                 self._check_return(request)
-            else:
+            if not all(map(self._is_member, (node, *request.companions))):
                 await self._admit(request, channel)
         own = self._membership
         membership = replace(
@@ -87,8 +88,8 @@ class JoinRequests:
             raise NotReady("cluster.not_joined")
         return self._local_node.membership
 
-    def _is_member(self, request: JoinRequest) -> bool:
-        return self._local_node.access.certificates.get(request.member.id) == request.member.certificate
+    def _is_member(self, node: Member) -> bool:
+        return self._local_node.access.certificates.get(node.id) == node.certificate
 
     def _proven_key(self, request: JoinRequest, channel: Channel) -> bytes:
         keys = self._replica.committed.invitations if request.invited else [self._secret_key]
@@ -137,7 +138,7 @@ class JoinRequests:
             raise Forbidden("join.removed")
         if request.disconnected and not self._comes_from_predecessor(request):
             raise Conflict("join.not_successor", field="from_cluster")
-        if request.member.id in self._replica.consensus.status().voters:
+        if request.member.id in self._replica.consensus.status().voters and not self._is_member(request.member):
             raise Conflict("join.duplicate_id", id=request.member.id, field="node_id")
         key = self._proven_key(request, channel)
         if request.proof and not key:

@@ -96,7 +96,8 @@ def check_admission(state: ClusterState, command: Admit, at: int) -> Outcome:
             return Refusal("forbidden", "join.used_code" if invitation.used else "join.expired_code")
     elif state.lock and not command.knows_secret:
         return _LOCKED
-    return _duplicate_id(command.member.id) if command.member.id in state.members else None
+    known = state.members.get(command.member.id)
+    return _duplicate_id(known.id) if known and known.certificate != command.member.certificate else None
 
 
 def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
@@ -106,6 +107,8 @@ def _admit(state: ClusterState, command: Admit, at: int) -> Outcome:
         state.invitations = state.invitations | {key: msgspec.structs.replace(state.invitations[key], used=True)}
         for companion in command.companions:
             state.put_member(state.members.get(companion.id) or msgspec.structs.replace(companion, joined_at=at))
+    if command.member.id in state.members:
+        return None
     # It must not vote before it has a log, which it reports by registering.
     state.put_member(msgspec.structs.replace(command.member, joined_at=at, joining=True, vote_released=True))
     state.note(Kind.NODE_JOINED, command.member.id)

@@ -282,14 +282,15 @@ async def test_log_corrects_a_false_list(locked: SiteNode) -> None:
         await until(lambda: locked.local_node.access == true)
 
 
-async def test_merge_without_a_code_brings_no_members(world: World, locked: SiteNode) -> None:
+@pytest.mark.parametrize("has_code", [False, True])
+async def test_listed_node_brings_members_only_with_a_code(world: World, locked: SiteNode, has_code: bool) -> None:
     node = await world.node("a", ALONE)
     await locked.replica.change(Admit(node.me, knows_secret=True))
     await admit(node, "x")
     async with background_tasks(world.lives(node)):
         await until(lambda: node.cluster_merge._target is not None)
-        await node.cluster_merge.merge(GROWN)
-    assert set(locked.replica.state.members) == {locked.me.id, node.me.id}
+        await node.cluster_merge.merge(GROWN, (await locked.join_requests.invite()).code if has_code else "")
+    assert (member_named("x").id in locked.replica.state.members) == has_code
 
 
 async def test_node_with_another_lock_removes_only_tasks_from_before_the_recovery(
