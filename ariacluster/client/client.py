@@ -266,9 +266,11 @@ class NodeClient:
         response = await self._transport.call("POST", routes.CLUSTER_INVITATIONS, idempotent=False)
         return self._transport.decode(response, InvitationResource)
 
-    async def merge(self, into: str = "", *, code: str = "", members: list[str] | None = None) -> ClusterResource:
+    async def merge(self, into: str = "", *, code: str = "", access_version: int | None = None) -> ClusterResource:
         """Merge the cluster into another one with the same name; see `MergeRequest`. Returns after the merge."""
-        return await self._change_cluster(routes.CLUSTER_MERGE, MergeRequest(into=into, code=code, members=members))
+        return await self._change_cluster(
+            routes.CLUSTER_MERGE, MergeRequest(into=into, code=code, access_version=access_version)
+        )
 
     async def recovery(self) -> RecoveryResource:
         """Return the consequences of `recover`, and the code that confirms it."""

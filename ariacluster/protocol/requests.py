@@ -212,9 +212,9 @@ class RecoverRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
 class MergeRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """`into`: id of the other cluster, or its first characters; may be empty if there is only one. `code`: an
-    invitation of that cluster, needed if either is locked. `members`: ids of this cluster's nodes, which all get access
-    there; the merge is refused if it has others."""
+    invitation of that cluster, needed if either is locked. It admits the nodes that are online. `access_version`:
+    from `GET /cluster`; the merge is refused if the members have changed since."""
 
     into: str = ""
     code: str = ""
-    members: list[str] | None = None
+    access_version: int | None = None

@@ -87,8 +87,8 @@ async def merge(
             raise InvalidInput(f"Several clusters match: {', '.join(other.id for other in matches)}.", field="cluster")
         [other] = matches
         target = f"cluster {other.id} ({', '.join(other.nodes)})"
-        members = _confirm_merge(invocation, own, await client.nodes(), target, yes)
-        _show(invocation, await client.merge(other.id, code=code, members=members))
+        _confirm_merge(invocation, own, await client.nodes(), target, yes)
+        _show(invocation, await client.merge(other.id, code=code, access_version=own.access_version))
 
 
 async def join(
@@ -115,9 +115,9 @@ async def join(
             else:
                 details = await other_client.cluster()
                 target = f"cluster {details.id} ({details.name}, {plural(details.members, 'member')})"
-            members = _confirm_merge(invocation, own, await client.nodes(), target, yes)
+            _confirm_merge(invocation, own, await client.nodes(), target, yes)
             try:
-                own = await client.merge(other.cluster_id, code=code, members=members)
+                own = await client.merge(other.cluster_id, code=code, access_version=own.access_version)
             except NotFound as error:
                 hint = f"{error.detail} If multicast is blocked, start the nodes with `--join {address}`."
                 raise NotFound(hint, field=error.field) from None
@@ -157,15 +157,14 @@ async def home(
 
 def _confirm_merge(
     invocation: Invocation, own: ClusterResource, nodes: list[NodeResource], target: str, yes: bool
-) -> list[str]:
-    """Return the ids of the nodes that the user has agreed to."""
+) -> None:
     sentences = [
         f"Cluster {own.id} ({plural(own.members, 'member')}) will be merged into {target}.",
         f"These nodes get full access there: {', '.join(f'{node.name} ({node.address})' for node in nodes)}.",
+        "If that cluster is locked, nodes that are offline now will need an invitation.",
         "Its tasks move along. Running downloads continue.",
     ]
     confirm_or_exit(invocation.output, sentences, "Merge them?", yes)
-    return [node.id for node in nodes]
 
 
 def _show(invocation: Invocation, cluster: ClusterResource) -> None:

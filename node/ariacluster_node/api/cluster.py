@@ -76,7 +76,7 @@ async def merge(request: web.Request) -> web.Response:
     services = request.app[SERVICES]
     body = await parse_body(request, MergeRequest)
     code = body.code.rpartition("/")[2]  # users may copy it together with the address
-    await services.cluster_merge.merge(body.into, code, body.members)
+    await services.cluster_merge.merge(body.into, code, body.access_version)
     return json_response(services.cluster_status.cluster())
 
 

@@ -31,6 +31,7 @@ from ariacluster.domain.errors import (
     Unavailable,
     UnknownOutcome,
 )
+from ariacluster.domain.member import Member
 from ariacluster.messages import message, to_text
 from ariacluster_node.cluster import cluster_choice
 from ariacluster_node.cluster.bootstrap import Bootstrap
@@ -332,11 +333,11 @@ class ClusterMerge:
             self._unproven.clear()
         self._unproven[cluster] = self._clock.monotonic()
 
-    async def _request_join(self, target: Join, own: Membership, code: str = "") -> Membership:
+    async def _request_join(
+        self, target: Join, own: Membership, code: str = "", companions: tuple[Member, ...] = ()
+    ) -> Membership:
         """Return the membership from the first node that admits this one. Raises `Conflict`, with the reason if it is the
         credential."""
-        me, members = self._local_node.member, self._replica.committed.members
-        companions = tuple(member for member in members.values() if code and member.id != me.id)
         reason = message("merge.refused", id=target.nodes[0].cluster_id)
         for node in target.nodes:
             try:
@@ -374,7 +375,7 @@ class ClusterMerge:
             raise Conflict("merge.several", n=len(found), ids=ids, field="into")
         return found[0]
 
-    async def merge(self, into: str, code: str = "", members: Collection[str] | None = None) -> None:
+    async def merge(self, into: str, code: str = "", version: int | None = None) -> None:
         """Merge this cluster into another one; see `MergeRequest`. Returns once this node has moved."""
         own = self._local_node.membership
         if own is None or self._target is None:
@@ -383,12 +384,20 @@ class ClusterMerge:
         await self._replica.catch_up()  # without a majority, this would only use up the invitation
         # With a code, only the present members are admitted, so a stranger who joins now must not stop the merge halfway.
         expected_version = None if code else self._replica.committed.access_version
-        if members is not None and self._replica.committed.members.keys() - members:
-            raise Conflict("refused.access_changed", field="members")
-        membership = await self._request_join(Join(nodes), own, code)
+        if version not in (None, self._replica.committed.access_version):
+            raise Conflict("refused.access_changed", field="version")
+        membership = await self._request_join(Join(nodes), own, code, await self._present_members(own) if code else ())
         self._merged.clear()
         await self._replica.change(MergeInto(_without_credentials(membership), expected_version))
         await self._wait_until_merged()
+
+    async def _present_members(self, own: Membership) -> tuple[Member, ...]:
+        """Return the other members that answer now. One that is away may be open when it returns, and so under a stranger's
+        control; a locked cluster must not trust it in advance."""
+        others = [one for one in self._replica.committed.members.values() if one.id != self._local_node.member.id]
+        answers = await self._discovered.exchange_nodes((one.api_address for one in others), pinned=True)
+        present = {node.node_id for node in answers if node.cluster_id == own.cluster_id}
+        return tuple(one for one in others if one.id in present)
 
     async def recover(self) -> None:
         """Replace a cluster without a majority by a new one with the cluster state. Returns once that is done."""

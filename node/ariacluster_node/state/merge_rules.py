@@ -94,7 +94,9 @@ def restrict_import(state: ClusterState, existing: Mapping[str, Task], shared_un
         if (known := existing.get(task.id)) is None or known.created_at < shared_until:
             restricted.load(task)
     for task_id, with_data in state.removed_ids.items():
-        if (known := existing.get(task_id)) and known.created_at < shared_until:
+        if (known := existing.get(task_id)) is None:
+            restricted.note_removed(task_id)  # so that a node that comes later doesn't bring it back
+        elif known.created_at < shared_until:
             restricted.note_removed(task_id, with_data)
     return restricted
 

@@ -201,7 +201,7 @@ async def test_merge_needs_a_code_and_confirmed_members(world: World, locked: Si
         with pytest.raises(Conflict, match="is locked"):
             await one.cluster_merge.merge(GROWN)
         with pytest.raises(Conflict, match="have just changed"):
-            await one.cluster_merge.merge(GROWN, code, [one.me.id])
+            await one.cluster_merge.merge(GROWN, code, one.local_node.access.version - 1)
         for other_code, reason in (("", "only by invitation"), ((await one.join_requests.invite()).code, "is open")):
             with pytest.raises(Conflict, match=reason):
                 await locked.cluster_merge.merge(ALONE, other_code)
@@ -286,11 +286,13 @@ async def test_log_corrects_a_false_list(locked: SiteNode) -> None:
 async def test_listed_node_brings_members_only_with_a_code(world: World, locked: SiteNode, has_code: bool) -> None:
     node = await world.node("a", ALONE)
     await locked.replica.change(Admit(node.me, knows_secret=True))
-    await admit(node, "x")
+    await world.node("x", ALONE)
+    await admit(node, "offline")
     async with background_tasks(world.lives(node)):
         await until(lambda: node.cluster_merge._target is not None)
         await node.cluster_merge.merge(GROWN, (await locked.join_requests.invite()).code if has_code else "")
     assert (member_named("x").id in locked.replica.state.members) == has_code
+    assert member_named("offline").id not in locked.replica.state.members
 
 
 async def test_node_with_another_lock_removes_only_tasks_from_before_the_recovery(
@@ -300,5 +302,5 @@ async def test_node_with_another_lock_removes_only_tasks_from_before_the_recover
     world.clock.advance(1)
     await locked.replica.change(Submit(U, SPEC))
     returning = ClusterState()
-    returning.removed_ids = {T: True, U: True}
-    assert restrict_import(returning, locked.replica.state.tasks, world.clock.now()).removed_ids == {T: True}
+    returning.removed_ids = {T: True, U: True, V: True}
+    assert restrict_import(returning, locked.replica.state.tasks, world.clock.now()).removed_ids == {T: True, V: False}
