@@ -118,6 +118,8 @@ class CopyKeeper:
         self._away_since: float | None = None
         self._needs_scan = self._members_changed = False
         self._noticed: dict[str, None] = {}
+        self._restarted: set[str] = set()
+        """Tasks that are downloaded again within one attempt, so that files from before an edit may be left."""
         self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
         self._running: dict[str, _Running] = {}
         self._again: set[str] = set()
@@ -160,8 +162,14 @@ class CopyKeeper:
 
     def on_staging_deleted(self, task_ids: Iterable[str]) -> None:
         """Note that the worker is done with these tasks. Usually, the table knows all about their files."""
-        tasks = ((task_id, self._replica.state.tasks.get(task_id)) for task_id in task_ids)
-        self.notice(task_id for task_id, task in tasks if task is None or task.attempt > 1 or self._has_work(task))
+        for task_id in task_ids:
+            task = self._replica.state.tasks.get(task_id)
+            if task is None or task.attempt > 1 or task_id in self._restarted or self._has_work(task):
+                self.notice([task_id])
+            if task is not None and self._replica.is_assigned_here(task):
+                self._restarted.add(task_id)
+            else:
+                self._restarted.discard(task_id)
 
     async def refresh(self, task: Task) -> None:
         """Check the task's copy, and let the table know what is wrong with it. If that takes long, it happens later."""
