@@ -21,7 +21,6 @@ from ariacluster_node.raft.thread import RaftThread
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.staging import LocalDownloadStorage
-from ariacluster_node.system.access import Access
 from ariacluster_node.system.config import Settings
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
@@ -141,6 +140,8 @@ class HomeNode(Node):
         self._node_id, self._admission, self._peer_addresses = machine.id, cast(Any, None), PeerAddresses()
         self._consensus_socket = cast(Any, SimpleNamespace(fileno=lambda: 0, getsockname=lambda: ("", 8001)))
         self._peer_tls = PeerTls(identity_of(machine.id))
+        # The simulation has no joins, so Raft trusts all machines from the start, whatever the member list says.
+        self._peer_tls.trust(certificates_of(other.id for other in self.home.machines.values()))
         self._data_folder = DataFolder(data)
         self._storage = LocalDownloadStorage(downloads, machine.id, data, machine.name)
         self._storage._folder.problem()  # which finds the marker
@@ -151,7 +152,7 @@ class HomeNode(Node):
             stored_files=self._storage.files,
             data_folder=self._data_folder,
             peer_client=self.peers,
-            peer_tls=self._peer_tls,
+            peer_tls=PeerTls(identity_of(machine.id)),
             peer_addresses=self._peer_addresses,
             discovery=None,
             origin_probe=FakeOriginProbe(),
@@ -172,9 +173,8 @@ class HomeNode(Node):
             command_version=COMMAND_VERSION,
             folder_marker=self._storage.files.folder,
         )
-        # The first machine creates the log, and has admitted the others. No state reaches this version, so all stay pinned.
-        access = Access(version=10**9, certificates=certificates_of(other.id for other in self.home.machines.values()))
-        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"}, access=access)
+        # The first machine creates the log, and has admitted the others.
+        admitted = msgspec.structs.replace(WELCOME, peers={"a" * 16: "a:8001"})
         saved = self._data_folder._load("membership.json", _SavedMembership)
         self.wiring = self._wiring = Wiring(settings, adapters, me, saved.membership if saved else admitted, {})
         self.wiring.replica.knows_time.clear()
