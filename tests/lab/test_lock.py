@@ -97,6 +97,13 @@ async def test_busy_cluster_is_locked_and_keeps_strangers_out(tmp_path: Path) ->
         early_code = (await stranger.post(routes.CLUSTER_INVITATIONS))["code"]
         await fall_asleep(sleeper)
 
+        async def counts_as_asleep() -> bool:
+            node = await nas.get(f"/nodes/{sleeper.name}")
+            return (node["status"], node["role"]) == ("offline", "learner")
+
+        # Until then, the removal of another voter can cost the majority.
+        await lab.until(counts_as_asleep, "the sleeper has no vote", within=30)
+
         paths = [f"/bytes/{SIZE}/{number}" for number in range(200)]
         for path in paths:
             origin.throttle(path, 1000)
