@@ -147,6 +147,10 @@ HERE = "here"
 """In requests, `deliver_to` may be this word. Tasks store the id of the node instead."""
 
 
+class RpcRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """Marks a task that an aria2 client has added."""
+
+
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The user's request, validated by `task_validation`.
 
@@ -170,6 +174,7 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     document: Document | None = None
     deliver_to: str | None = None
     copies: Copies | None = None
+    rpc: RpcRequest | None = None
 
 
 def spec_hash(spec: TaskSpec) -> int:
@@ -280,6 +285,21 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     changed_at: int = 0
 
 
+class Seeding(IntEnum):
+    """Whether the node that has downloaded a torrent still uploads it."""
+
+    NONE = 0
+    ACTIVE = 1
+    PAUSED = 2
+
+
+class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The progress of a download when it was last stopped. `completed` in bytes. `pieces`: aria2's bitfield, empty if unknown."""
+
+    completed: int
+    pieces: bytes = b""
+
+
 MAX_FILES = 100
 """Files listed in a result: a command must stay below 32 KB, and a torrent may have thousands."""
 
@@ -318,11 +338,17 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     validator: str = ""
     linked_document: Document | None = None
     """The torrent or Metalink that its link has led to. Later attempts use it, because the link may work only once."""
+    metadata: FileEntry | None = None
+    """Name and size of the first torrent that its link has led to. Unlike `linked_document`, it is never reset."""
     connections: int = 0
+    checkpoint: Checkpoint | None = None
     reason: str = ""
     not_before: int = 0
     failures: tuple[Failure, ...] = ()
     result: Result | None = None
+    seeding: Seeding = Seeding.NONE
+    uploaded: int = 0
+    """Bytes of a torrent that were uploaded, as last recorded. Status reports have the current number."""
     link_revision: int = 0
     copies: tuple[Copy, ...] = ()
     delivery_due: bool = False
@@ -344,7 +370,13 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def document(self) -> Document | None:
         """The stored document that the task needs, if any."""
-        return self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
+        return self.torrent or self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
+
+    @property
+    def torrent(self) -> Document | None:
+        """The torrent that describes the task, uploaded or behind its link."""
+        document = self.spec.document or self.linked_document
+        return document if document and document.kind == "torrent" else None
 
     @property
     def holder(self) -> str | None:

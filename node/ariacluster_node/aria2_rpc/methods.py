@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FINAL, TRANSITIONS, Task, TaskState
+from ariacluster.domain.task import FINAL, TRANSITIONS, RpcRequest, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -286,7 +286,7 @@ class Aria2Methods:
         fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
         create = TaskCreate(**source, **fields, paused=wanted.get("pause") == "true", force=True)
         try:
-            await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats)
+            await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats, rpc=RpcRequest())
         except InvalidInput as error:
             if error.field == "torrent":
                 raise RpcError("Bencode decoding failed") from None

@@ -16,6 +16,9 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     connections: int = 0
     active: bool = False
     stalled_for: int = 0
+    uploaded: int = 0
+    upload_speed: int = 0
+    seeders: int = 0
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

@@ -26,7 +26,7 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
-from ariacluster.domain.task import FINAL, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.task import FINAL, RpcRequest, Task, TaskSpec, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -109,11 +109,13 @@ class Submissions:
         task_id: str = "",
         by_owner: bool = False,
         repeats: Task | None = None,
+        rpc: RpcRequest | None = None,
     ) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
         `localhost_links`. `repeats`: the task from which `create` has its secrets."""
         spec = await self._with_document(create) or self._spec(create, repeats)
+        spec = msgspec.structs.replace(spec, rpc=rpc)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
@@ -347,7 +349,7 @@ class Submissions:
             raise InvalidInput("input.own_names", field="out")
         if spec.deliver_to != old.deliver_to:
             check_target(spec.deliver_to, self._replica.state.members.values())
-        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document)
+        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, rpc=old.rpc)
         entered = TaskSpec(
             urls=(),
             headers=() if patch.headers is UNSET else spec.headers,
