@@ -66,6 +66,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     slow_speed_limit: Annotated[int, Setting("the same in slow mode", "speed", least=1_000)] = 1_000_000
     slow_mode: Annotated[SlowMode, Setting("on, off, or auto (on during slow_hours)", "text")] = SlowMode.AUTO
     slow_hours: Annotated[str, Setting("when slow mode is on: mon-fri 08:00-17:00, sat 10:00-12:00", "text")] = ""
+    upload_limit: Annotated[int, Setting("upload speed of all nodes together; 0: unlimited", "speed")] = 0
     data_cap: Annotated[
         str, Setting("bytes per month; NAME=SIZE for the nodes with the tag uplink=NAME: 1TB, lte=20GB", "text")
     ] = ""
@@ -103,6 +104,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
             "an offline node is removed from the cluster after this time", "duration", least=60, most=3_660 * DAY_S
         ),
     ] = None
+    max_downloads: Annotated[int, Setting("parallel downloads of all nodes together; 0: one for each slot")] = 0
     slots: Annotated[
         int | None, Setting("parallel downloads per node, unless set for the node", least=1, most=MAX_SLOTS)
     ] = None

@@ -10,13 +10,13 @@ import msgspec
 from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, PROCESS_OPTIONS, OptionValue, number, size
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
-from ariacluster.domain.member import Member, NodeLimits
-from ariacluster.domain.settings import MAX_SLOTS, settings_hash
+from ariacluster.domain.member import Member
+from ariacluster.domain.settings import settings_hash
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, shorten_trackers
 from ariacluster.messages import to_text
 from ariacluster_node.aria2_rpc.errors import RpcError
-from ariacluster_node.state.commands import Command, SetNodeLimits, UpdateSettings
+from ariacluster_node.state.commands import Command, UpdateSettings
 from ariacluster_node.state.replica import CHANGE_ATTEMPTS, Replica
 from ariacluster_node.system.credential_detection import display_option
 
@@ -82,17 +82,15 @@ GLOBAL_DEFAULTS = DEFAULTS | PROCESS_OPTIONS
 MAX_STORED_CHARS = 8_192
 """Limit of all stored options together, so that they fit into one log entry."""
 
-MAX_SPEED = 2**50
-"""Highest limits of one node: downloads at a time, and bytes per second. aria2 accepts any number."""
+MAX_LIMIT = 2**50
+"""Highest value of the `LIMITS`. aria2 accepts any number."""
 
-DOWNLOAD_LIMIT = "max-overall-download-limit"
-"""The cluster's `speed_limit`, which the leader divides by demand."""
-
-NODE_LIMITS = {
-    "max-concurrent-downloads": "slots",
+LIMITS = {
+    "max-concurrent-downloads": "max_downloads",
+    "max-overall-download-limit": "speed_limit",
     "max-overall-upload-limit": "upload_limit",
 }
-"""Options that are divided among the nodes, with their fields in `NodeLimits`."""
+"""Options that are cluster settings, with their names there."""
 
 
 def normalized(options: Mapping[str, Any], known: Mapping[str, OptionValue]) -> dict[str, str]:
@@ -221,9 +219,11 @@ class GlobalOptions:
             GLOBAL_DEFAULTS
             | settings.rpc_options
             | {
-                "max-concurrent-downloads": str(sum(settings.slots_of(node) for node in nodes)),
-                DOWNLOAD_LIMIT: str(settings.speed_limit or (sum(downloads) if all(downloads) else 0)),
-                "max-overall-upload-limit": str(sum(uploads) if all(uploads) else 0),
+                "max-concurrent-downloads": str(
+                    settings.max_downloads or sum(settings.slots_of(node) for node in nodes)
+                ),
+                "max-overall-download-limit": str(settings.speed_limit or (sum(downloads) if all(downloads) else 0)),
+                "max-overall-upload-limit": str(settings.upload_limit or (sum(uploads) if all(uploads) else 0)),
             }
         )
 
@@ -237,7 +237,7 @@ class GlobalOptions:
 
     def _commands(self, options: Mapping[str, str]) -> list[Command]:
         """Return the commands that are still needed."""
-        commands: list[Command] = list(self._limit_nodes(options))
+        commands: list[Command] = []
         settings = self._replica.state.settings
         known = {
             name: value for name, value in options.items() if name in DEFAULTS and display_option(name, value) == value
@@ -247,32 +247,11 @@ class GlobalOptions:
         merged = {name: value for name, value in (settings.rpc_options | known).items() if value != DEFAULTS[name]}
         if sum(map(len, merged.values())) > MAX_STORED_CHARS:
             raise RpcError(f"The global options are too long (limit {MAX_STORED_CHARS:,} characters).")
-        speed_limit = min(int(options.get(DOWNLOAD_LIMIT, settings.speed_limit)), MAX_SPEED)
-        changed = msgspec.structs.replace(settings, rpc_options=merged, speed_limit=speed_limit)
+        limits = {field: min(int(options[name]), MAX_LIMIT) for name, field in LIMITS.items() if name in options}
+        changed = msgspec.structs.replace(settings, rpc_options=merged, **limits)
         if changed != settings:
             commands.append(UpdateSettings(changed, settings_hash(settings)))
         return commands
 
     def _nodes(self) -> list[Member]:
         return [member for member in self._replica.state.members.values() if not member.witness]
-
-    def _limit_nodes(self, options: Mapping[str, str]) -> list[SetNodeLimits]:
-        """Divide the limits evenly among the nodes."""
-        nodes = self._nodes()
-        limits: list[NodeLimits] = [node.limits for node in nodes]
-        for name, field in NODE_LIMITS.items():
-            if name in options and nodes:
-                total = int(options[name])
-                share, rest = divmod(total, len(nodes))
-                is_speed = field != "slots"
-                lowest = 1 if total and is_speed else 0  # a speed limit of 0 means no limit
-                highest = MAX_SPEED if is_speed else MAX_SLOTS
-                limits = [
-                    msgspec.structs.replace(limit, **{field: min(max(lowest, share + (index < rest)), highest)})
-                    for index, limit in enumerate(limits)
-                ]
-        return [
-            SetNodeLimits(node.id, new, node.limits)
-            for node, new in zip(nodes, limits, strict=True)
-            if new != node.limits
-        ]
