@@ -195,6 +195,8 @@ ALLOWED = frozenset(
         "bt-tracker-connect-timeout", "bt-tracker-interval", "bt-tracker-timeout", "enable-peer-exchange",
         "metalink-enable-unique-protocol", "metalink-language", "metalink-location", "metalink-os",
         "metalink-preferred-protocol", "metalink-version", "seed-ratio", "seed-time", "select-file",
+        "allow-overwrite", "auto-file-renaming", "continue", "index-out", "pause-metadata",
+        "bt-metadata-only", "bt-save-metadata", "follow-torrent", "follow-metalink", "dry-run",
         # integrity
         "check-integrity", "realtime-chunk-checksum",
     }
@@ -208,18 +210,11 @@ _MANAGED = "option_refused.managed"
 REFUSED: dict[str, str] = {
     "checksum": "option_refused.checksum",
     "gid": "option_refused.gid",
-    "index-out": "option_refused.paths",
     "pause": "option_refused.pause",
-    "allow-overwrite": _MANAGED,
     "allow-piece-length-change": _MANAGED,
     "always-resume": _MANAGED,
-    "auto-file-renaming": _MANAGED,
-    "continue": _MANAGED,
     "file-allocation": _MANAGED,
-    "follow-metalink": _MANAGED,
-    "follow-torrent": _MANAGED,
     "piece-length": _MANAGED,
-    "dry-run": _MANAGED,
     "check-certificate": "option_refused.certificate",
     "ca-certificate": _LOCAL_FILE,
     "certificate": _LOCAL_FILE,

@@ -291,7 +291,7 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
         if isinstance(value, int) and value.bit_length() > 64:  # before str(), which refuses to write huge ones
             raise InvalidInput("input.large_number", field=field)
         text = str(value)
-        if len(text) > MAX_OPTION_CHARS or _CONTROL.search(text):
+        if len(text) > MAX_OPTION_CHARS or _CONTROL.search(text.replace("\n", "") if key == "index-out" else text):
             raise InvalidInput("input.single_line", most=MAX_OPTION_CHARS, field=field)
         if key == file_selection.SELECT_FILE:
             file_selection.parse_ranges(text)

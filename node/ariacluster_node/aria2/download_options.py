@@ -30,6 +30,9 @@ _NOT_FOR_ARIA2 = LOGIN_OPTIONS | {
     "use-head", "user-agent", KEEP_PAGE, TRUSTED_HOSTS,
     # An FTP server can't connect back through a tunnel, and aria2 would use an open connection for another task's login.
     "ftp-pasv", "ftp-reuse-connection",
+    # The node names the files and follows documents.
+    "allow-overwrite", "auto-file-renaming", "continue", "index-out", "pause-metadata",
+    "bt-metadata-only", "bt-save-metadata", "follow-torrent", "follow-metalink", "dry-run",
 }  # fmt: skip
 
 _TEN_YEARS = "5256000"

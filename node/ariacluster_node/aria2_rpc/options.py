@@ -18,7 +18,7 @@ from ariacluster.messages import to_text
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.commands import Command, UpdateSettings
 from ariacluster_node.state.replica import CHANGE_ATTEMPTS, Replica
-from ariacluster_node.system.credential_detection import display_option
+from ariacluster_node.system.credential_detection import display_option, redact_url
 
 ROOT = "/downloads"
 """The download folder as shown to clients, the same on every node."""
@@ -133,7 +133,7 @@ def task_fields(options: Mapping[str, str], *, is_document: bool) -> dict[str, A
     if "checksum" in options and not is_document:
         fields["checksum"] = options["checksum"]
     fields["options"] = {
-        name: None if value in ("", DEFAULTS.get(name)) else shorten_trackers(name, value)
+        name: shorten_trackers(name, value) or None
         for name, value in options.items()
         if name in ALLOWED and name != "header" and REDACTED not in value and _is_usable(name, value)
     }
@@ -162,6 +162,11 @@ def options_of(task: Task) -> dict[str, str]:
     if spec.headers:
         options["header"] = "".join(f"{display_option('header', header)}\n" for header in spec.headers)
     return options
+
+
+def shown_urls(task: Task) -> list[str]:
+    """Return the task's links as clients see them."""
+    return [redact_url(url) for url in task.spec.urls]
 
 
 def restore_secrets(options: Mapping[str, str], request: TaskSpec) -> dict[str, str]:
