@@ -129,6 +129,8 @@ class ClusterState:
         self._unsized: dict[str, int] = {}
         self.watched: dict[str, None] = {}
         """Tasks whose copies need attention now or in the future, see `is_watched`."""
+        self.seeding: dict[str, None] = {}
+        """Tasks that seed, or whose seeding is paused."""
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
@@ -240,6 +242,8 @@ class ClusterState:
             self.queue.add(task)
         if is_watched(task):
             self.watched[task.id] = None
+        if task.seeding:
+            self.seeding[task.id] = None
         if (node := task.assigned_to) is not None:
             self._assigned.setdefault(node, set()).add(task.id)
             if task.state is TaskState.QUEUED:
@@ -378,6 +382,7 @@ class ClusterState:
         if task.state is TaskState.PENDING:
             self.queue.discard(task)
         self.watched.pop(task.id, None)
+        self.seeding.pop(task.id, None)
         if (node := task.assigned_to) is not None:
             self._assigned[node].discard(task.id)
             if not self._assigned[node]:
