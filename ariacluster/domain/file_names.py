@@ -1,6 +1,7 @@
 """Name downloaded files as browsers do: by Content-Disposition (RFC 6266) as servers really send it, and no longer than file
 systems allow."""
 
+import posixpath
 import re
 import unicodedata
 from collections.abc import Callable, Iterable
@@ -83,6 +84,44 @@ def split_path(path: str, field: str = "files") -> tuple[str, ...]:
     if max(lengths) > MAX_NAME_BYTES or len(parts) > MAX_PATH_DEPTH or len(path.encode()) > MAX_PATH_BYTES:
         raise InvalidInput("storage.long_path", path=repr(path[:80]), field=field)
     return parts
+
+
+def is_absolute(path: str) -> bool:
+    """Return whether a path is absolute on POSIX or Windows. `a: b` is only a name."""
+    return re.match(r"[/\\]|[A-Za-z]:(?:[/\\]|$)", path) is not None
+
+
+def is_printable(text: str) -> bool:
+    """Like `str.isprintable`, but accept all spaces, the joiners in words and emoji, and unassigned characters: a newer
+    Python on another node may know them."""
+    return text.isprintable() or all(
+        sign.isprintable() or sign in "\u200c\u200d" or unicodedata.category(sign) in ("Cn", "Zs") for sign in text
+    )
+
+
+def output_path(text: str, field: str) -> str:
+    """Clean up a path in aria2's `out` or `index-out`; empty if nothing remains. As in aria2, it is relative to the task's
+    folder even if it starts with a slash. Raises `InvalidInput` if it leads out of that folder."""
+    path = "".join(sign if is_printable(sign) else "_" for sign in text[:MAX_PATH_BYTES]).replace("\\", "/")
+    if (path := posixpath.normpath(path.lstrip("/"))) == ".":
+        return ""
+    names = path.split("/")
+    if names[0] == ".." or is_absolute(path):
+        raise InvalidInput("input.output_outside", path=repr(text[:200]), field=field)
+    path = "/".join(fit(f"_{name}" if name.startswith(STAGING) else name) for name in names)
+    split_path(path, field)
+    return path
+
+
+def parse_index_out(text: str) -> dict[int, str]:
+    """Return the paths in aria2's `index-out`, one `NUMBER=PATH` per line, by file number. Raises `InvalidInput`."""
+    paths, field = {}, "options.index-out"
+    for line in filter(None, text.split("\n")):
+        found = re.fullmatch("([0-9]{1,9})=(.+)", line)
+        if not (found and (path := output_path(found[2], field))):
+            raise InvalidInput("input.expected", expected="NUMBER=PATH", field=field)
+        paths[int(found[1])] = path
+    return paths
 
 
 def name_from_header(header: bytes) -> str:

@@ -118,6 +118,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     delivery_rules: Annotated[
         str, Setting("the same, or a number of copies, for tasks with a tag: kind=film: nas, kind=backup: 2", "text")
     ] = ""
+    path_aliases: Annotated[
+        str, Setting("other paths by which aria2 clients know the download folder: /mnt/nas, /data", "text")
+    ] = ""
     rpc_options: dict[str, str] = {}
     """aria2 options that RPC clients have set for all downloads that they add."""
 
@@ -125,6 +128,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     def notify_targets(self) -> list[str]:
         """The URLs in `notify`, each encrypted after its scheme."""
         return [target for target in self.notify.split(" ") if target]
+
+    @property
+    def alias_paths(self) -> list[str]:
+        """The paths in `path_aliases`."""
+        return [path.strip() for path in self.path_aliases.split(",") if path.strip()]
 
     def limit_of(self, origin: str) -> int:
         """Return the limit of connections to `origin` (`host:port`) over all nodes; 0: no limit."""

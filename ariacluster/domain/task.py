@@ -151,6 +151,16 @@ class RpcRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_o
     """Marks a task that an aria2 client has added."""
 
 
+class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """How an aria2 client has spelled a task's paths; only for answers. `root`: its name for the download folder. `dir` and
+    `out`: its options, empty if they are not set or outdated. `folder`: where `dir` is, relative to the download folder."""
+
+    root: str
+    dir: str = ""
+    folder: str = ""
+    out: str = ""
+
+
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The user's request, validated by `task_validation`.
 
@@ -175,6 +185,7 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     deliver_to: str | None = None
     copies: Copies | None = None
     rpc: RpcRequest | None = None
+    client_paths: ClientPaths | None = None
 
 
 def spec_hash(spec: TaskSpec) -> int:
@@ -370,7 +381,9 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     @property
     def document(self) -> Document | None:
         """The stored document that the task needs, if any."""
-        return self.torrent or self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
+        return (
+            self.torrent or self.spec.document or (None if self.state in FINAL or self.result else self.linked_document)
+        )
 
     @property
     def torrent(self) -> Document | None:

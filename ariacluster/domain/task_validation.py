@@ -6,7 +6,7 @@ An error names the field and says what to do. Links are cleaned up first, see `p
 import re
 import unicodedata
 from collections.abc import Mapping, Sequence
-from pathlib import PurePosixPath, PureWindowsPath
+from pathlib import PurePosixPath
 from typing import Any
 
 import msgspec
@@ -14,7 +14,14 @@ import msgspec
 from ariacluster.domain import file_selection
 from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, REFUSED
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_names import MAX_NAME_BYTES, STAGING, split_path
+from ariacluster.domain.file_names import (
+    MAX_NAME_BYTES,
+    STAGING,
+    is_absolute,
+    is_printable,
+    parse_index_out,
+    split_path,
+)
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
@@ -112,7 +119,7 @@ def validate_task(
     spec = TaskSpec(
         urls=_urls(urls),
         out=None if out is None else _name(out, f"{out_field}out"),
-        dir=_folder(dir, f"{dir_field}dir"),
+        dir=validate_folder(dir, f"{dir_field}dir"),
         options=_options(given),
         headers=_headers(headers),
         checksum=None if checksum is None else _checksum(checksum, urls),
@@ -154,7 +161,7 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
         raise InvalidInput("input.document", field="document")
     if spec.out is not None:
         _name(spec.out, "out")
-    _folder(spec.dir, "dir")
+    validate_folder(spec.dir, "dir")
     _options(spec.options)
     _headers(spec.headers)
     if spec.checksum is not None:
@@ -239,18 +246,9 @@ def _text(value: Any, field: str) -> str:
     return value
 
 
-def _printable(text: str) -> bool:
-    """Like `str.isprintable`, but accept all spaces, the joiners in words and emoji, and unassigned characters: a newer
-    Python on another node may know them."""
-    return text.isprintable() or all(
-        sign.isprintable() or sign in "\u200c\u200d" or unicodedata.category(sign) in ("Cn", "Zs") for sign in text
-    )
-
-
 def _name(out: str, field: str) -> str:
     """Validate a file name."""
-    drive = PureWindowsPath(out).drive
-    if not out or out in (".", "..") or "/" in out or "\\" in out or not _printable(out) or drive:
+    if not out or out in (".", "..") or "/" in out or "\\" in out or not is_printable(out) or is_absolute(out):
         raise InvalidInput("input.file_name", field=field)
     if len(out.encode()) > MAX_NAME_BYTES:
         raise InvalidInput("input.long_name", most=MAX_NAME_BYTES, field=field)
@@ -259,16 +257,16 @@ def _name(out: str, field: str) -> str:
     return out
 
 
-def _folder(path: str, field: str) -> str:
+def validate_folder(path: str, field: str) -> str:
     """Return a normalized path inside the download folder; empty for the download folder itself."""
     if not path:
         return ""
     if len(path) > MAX_PATH_CHARS:
         raise InvalidInput("input.long_folder", most=MAX_PATH_CHARS, field=field)
-    if "\\" in path or (path and not _printable(path)):
+    if "\\" in path or (path and not is_printable(path)):
         raise InvalidInput("input.folder_characters", field=field)
     pure = PurePosixPath(path)
-    if pure.is_absolute() or ".." in pure.parts or path.startswith("~") or PureWindowsPath(str(pure)).drive:
+    if is_absolute(str(pure)) or ".." in pure.parts or path.startswith("~"):
         raise InvalidInput("input.folder_outside", field=field)
     if any(len(part.encode()) > MAX_NAME_BYTES or part.startswith(STAGING) for part in pure.parts):
         raise InvalidInput("input.folder_name", field=field)
@@ -295,6 +293,8 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
             raise InvalidInput("input.single_line", most=MAX_OPTION_CHARS, field=field)
         if key == file_selection.SELECT_FILE:
             file_selection.parse_ranges(text)
+        if key == "index-out":
+            parse_index_out(text)
         _check_option_value(key, text, field)
         checked[key] = text
     return checked

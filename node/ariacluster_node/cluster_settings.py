@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_names import is_absolute
 from ariacluster.domain.settings import (
     MAX_ORIGIN_CHARS,
     MAX_ORIGINS,
@@ -69,6 +70,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "slow_hours": _slow_hours,
         "data_cap": _data_cap,
         "time_zone": _time_zone,
+        "path_aliases": _path_aliases,
         "notify": lambda text: _notify(text, settings.notify_targets, credentials),
         "notify_on": _notify_on,
         "origin_limits": lambda limits: _merged(settings.origin_limits, limits),
@@ -115,6 +117,16 @@ def _slow_hours(text: str) -> str:
 def _data_cap(text: str) -> str:
     parse_caps(text)
     return text
+
+
+def _path_aliases(text: str) -> str:
+    paths = ClusterSettings(path_aliases=text).alias_paths
+    for path in paths:
+        names = set(path.replace("\\", "/").split("/")) - {""}
+        # With `/` as an alias, every folder would be accepted, and stay empty.
+        if not (is_absolute(path) and path.isprintable() and names) or names & {".", ".."}:
+            raise InvalidInput("input.path_alias", path=path, field="path_aliases")
+    return ", ".join(path.rstrip("/\\") for path in paths)
 
 
 def _time_zone(name: str) -> str:

@@ -7,7 +7,7 @@ from itertools import chain, islice
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
-from ariacluster.domain.file_names import logical_paths, portable_paths, staging_name
+from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
 from ariacluster.domain.file_selection import padding_of
 from ariacluster.domain.metalink import read_metalink
 from ariacluster.domain.task import MAX_DOCUMENT
@@ -69,7 +69,7 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
         data=data,
         links=tuple(islice(chain(torrent.web_seeds, *torrent.trackers), MAX_LINKS)),
         folder=folder,
-        files=files,
+        files=_renamed(files, parse_index_out(options.get("index-out", ""))),
         moved=frozenset(
             number
             for number, file in enumerate(torrent.files, 1)
@@ -86,6 +86,16 @@ def _files_of(torrent: Torrent, folder: str) -> tuple[StagedFile, ...]:
     paths = (folder + path for path in portable_paths(own, staging_name))
     files = dict(zip(own, map(StagedFile, paths, logical_paths(folder + path for path in own)), strict=True))
     return tuple(files[file.path] for file in torrent.files)
+
+
+def _renamed(files: tuple[StagedFile, ...], chosen: Mapping[int, str]) -> tuple[StagedFile, ...]:
+    """Give files the names that the user has `chosen`, by number. Their staged paths stay, so a change loses no data."""
+    if not chosen:
+        return files
+    wanted = {file.path: chosen[number] for number, file in enumerate(files, 1) if number in chosen}
+    wanted |= {file.path: file.name for file in files if file.path not in wanted}  # the last of two gets a number
+    names = dict(zip(wanted, logical_paths(wanted.values()), strict=True))
+    return tuple(StagedFile(file.path, names[file.path]) for file in files)
 
 
 def may_be_torrent(head: bytes) -> bool:

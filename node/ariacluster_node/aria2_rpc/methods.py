@@ -18,6 +18,7 @@ from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
+from ariacluster_node.aria2_rpc.client_paths import path_fields
 from ariacluster_node.aria2_rpc.errors import RpcError, RpcUnavailable
 from ariacluster_node.aria2_rpc.secret import Secret
 from ariacluster_node.aria2_rpc.task_lists import MAX_STOPPED, TaskLists, is_active
@@ -284,9 +285,12 @@ class Aria2Methods:
         is_document = "urls" not in source or any(map(task_validation.is_document, source["urls"]))
         fields = aria2_options.task_fields(self._global_options.stored | wanted, is_document=is_document)
         fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
-        create = TaskCreate(**source, **fields, paused=wanted.get("pause") == "true", force=True)
+        place, paths = path_fields(wanted, self._replica.state, is_document=is_document)
+        create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)
         try:
-            await self._services.submissions.submit(create, None, task_id=task_id.lower(), repeats=repeats, rpc=RpcRequest())
+            await self._services.submissions.submit(
+                create, None, task_id=task_id.lower(), repeats=repeats, rpc=RpcRequest(), paths=paths
+            )
         except InvalidInput as error:
             if error.field == "torrent":
                 raise RpcError("Bencode decoding failed") from None
@@ -453,11 +457,10 @@ class Aria2Methods:
         task = self._find(gid)
         if task.state in FINAL:
             raise RpcError(f"Cannot change option for GID#{task.id}")
-        fields = aria2_options.task_fields(
-            aria2_options.normalized(options, aria2_options.DOWNLOAD),
-            is_document=is_document_link(task),
-        )
-        await self._services.submissions.edit(task.id, TaskPatch(**fields))
+        wanted, is_document = aria2_options.normalized(options, aria2_options.DOWNLOAD), is_document_link(task)
+        fields = aria2_options.task_fields(wanted, is_document=is_document)
+        place, paths = path_fields(wanted, self._replica.state, task, is_document=is_document)
+        await self._services.submissions.edit(task.id, TaskPatch(**fields, **place), paths)
         return "OK"
 
     async def _get_global_option(self) -> dict[str, str]:

@@ -1,6 +1,5 @@
 """aria2's options: valid values, defaults, and the task fields, settings and node limits that represent them."""
 
-import posixpath
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -15,13 +14,11 @@ from ariacluster.domain.settings import settings_hash
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, shorten_trackers
 from ariacluster.messages import to_text
+from ariacluster_node.aria2_rpc.client_paths import ROOT, path_options, resolve
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.commands import Command, UpdateSettings
 from ariacluster_node.state.replica import CHANGE_ATTEMPTS, Replica
 from ariacluster_node.system.credential_detection import display_option, redact_url
-
-ROOT = "/downloads"
-"""The download folder as shown to clients, the same on every node."""
 
 REDACTED = "***"
 """Stands for secrets in answers. Clients that repeat a download send it back."""
@@ -118,14 +115,6 @@ def task_fields(options: Mapping[str, str], *, is_document: bool) -> dict[str, A
     are skipped; those with their default value are None. `is_document`: the task is a torrent or Metalink, which contains
     its file names and checksums."""
     fields: dict[str, Any] = {}
-    folder = relative_folder(options["dir"]) if "dir" in options else None
-    if (out := options.get("out")) and not is_document:
-        subfolder, _, name = _relative(out).rpartition("/")
-        fields["out"] = name or None
-        if subfolder:
-            folder = f"{folder}/{subfolder}" if folder else subfolder
-    if folder is not None:
-        fields["dir"] = folder
     if "header" in options:
         fields["headers"] = [
             line for line in options["header"].split("\n") if REDACTED not in line and re.fullmatch(r"[^\s:]+:.*", line)
@@ -154,9 +143,7 @@ def options_of(task: Task) -> dict[str, str]:
     """Return the task's own options as `getOption` shows them, with secrets redacted."""
     spec = task.spec
     options = {name: display_option(name, value) for name, value in spec.options.items()}
-    options["dir"] = absolute_folder(spec.dir)
-    if spec.out is not None:
-        options["out"] = spec.out
+    options |= path_options(task)
     if spec.checksum is not None:
         options["checksum"] = spec.checksum
     if spec.headers:
@@ -184,22 +171,9 @@ def restore_secrets(options: Mapping[str, str], request: TaskSpec) -> dict[str, 
     return restored
 
 
-def relative_folder(path: str) -> str:
-    """Return a client's folder relative to the download folder. A folder outside `ROOT` becomes a subfolder, so that clients
-    with their own folder still find their files apart from others."""
-    path = posixpath.normpath(posixpath.join(ROOT, path.replace("\\", "/")))
-    return _relative(path.removeprefix(ROOT) if path == ROOT or path.startswith(f"{ROOT}/") else path)
-
-
 def absolute_folder(folder: str) -> str:
     """Return a task's folder as shown to clients."""
     return f"{ROOT}/{folder}" if folder else ROOT
-
-
-def _relative(path: str) -> str:
-    """Return the path without its drive, `~` and `..`, so that it stays inside its folder."""
-    parts = posixpath.normpath("/" + path.replace("\\", "/")).split("/")
-    return "/".join(part for part in parts if part and part != "~" and not re.fullmatch("[A-Za-z]:", part))
 
 
 class GlobalOptions:
@@ -248,7 +222,7 @@ class GlobalOptions:
             name: value for name, value in options.items() if name in DEFAULTS and display_option(name, value) == value
         }
         if "dir" in known:
-            known["dir"] = absolute_folder(relative_folder(known["dir"]))
+            known["dir"] = resolve(known["dir"] or ROOT, self._replica.state).dir
         merged = {name: value for name, value in (settings.rpc_options | known).items() if value != DEFAULTS[name]}
         if sum(map(len, merged.values())) > MAX_STORED_CHARS:
             raise RpcError(f"The global options are too long (limit {MAX_STORED_CHARS:,} characters).")

@@ -97,7 +97,7 @@ def _is_where_wanted(state: ClusterState, task: Task, spec: TaskSpec) -> bool:
 
 def files_hash(spec: TaskSpec) -> int:
     """Return a hash, never 0, of the fields that say which files a task must have, and where."""
-    return short_hash((spec.checksum, spec.dir, spec.out, spec.options.get("select-file"))) + 1
+    return short_hash((spec.checksum, spec.dir, spec.out, *map(spec.options.get, ("select-file", "index-out")))) + 1
 
 
 def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:

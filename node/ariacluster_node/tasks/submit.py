@@ -26,7 +26,7 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
-from ariacluster.domain.task import FINAL, RpcRequest, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.task import FINAL, ClientPaths, RpcRequest, Task, TaskSpec, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -110,12 +110,15 @@ class Submissions:
         by_owner: bool = False,
         repeats: Task | None = None,
         rpc: RpcRequest | None = None,
+        paths: ClientPaths | None = None,
     ) -> str:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
         `localhost_links`. `repeats`: the task from which `create` has its secrets."""
         spec = await self._with_document(create) or self._spec(create, repeats)
-        spec = msgspec.structs.replace(spec, rpc=rpc)
+        spec = msgspec.structs.replace(spec, rpc=rpc, client_paths=paths)
+        if paths:
+            task_validation.validate_size(spec)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
@@ -156,13 +159,16 @@ class Submissions:
         results = [msgspec.structs.replace(item, skipped=skipped.get(item.line, [])) for item in result.results]
         return _within_budget(msgspec.structs.replace(result, results=results))
 
-    async def edit(self, task_id: str, patch: TaskPatch) -> None:
+    async def edit(self, task_id: str, patch: TaskPatch, paths: ClientPaths | None = None) -> None:
         """Change a task. Raises `InvalidTransition` if it has ended, `InvalidInput` with the field."""
         for tries_left in reversed(range(EDIT_ATTEMPTS)):
             task = self._replica.state.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self._patched(task, patch)
+            if spelled := paths or _valid_paths(task.spec, spec):
+                spec = msgspec.structs.replace(spec, client_paths=spelled)
+                task_validation.validate_size(spec)
             size = await self._size_of(spec, task.spec)
             try:
                 await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
@@ -385,6 +391,13 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
     `sizes`: the bytes that apply to each task."""
     if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
         raise _too_large(field)
+
+
+def _valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:
+    """Return the part of an aria2 client's spelling that is still true after an edit."""
+    if (paths := old.client_paths) and new.dir != old.dir:
+        return ClientPaths(root=paths.root)
+    return msgspec.structs.replace(paths, out="") if paths and new.out != old.out else paths
 
 
 def _too_large(field: str) -> PayloadTooLarge:

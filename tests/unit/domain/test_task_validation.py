@@ -65,7 +65,7 @@ def check(**fields: Any) -> TaskSpec:
         ({"out": "a/b"}, "out"),
         ({"out": "/etc/passwd"}, "out"),
         ({"out": "a\\b"}, "out"),
-        ({"out": "C:evil"}, "out"),
+        ({"out": "C:"}, "out"),
         ({"out": "a\nb"}, "out"),
         ({"out": "a\0"}, "out"),
         ({"out": "\u202egnp.exe"}, "out"),
