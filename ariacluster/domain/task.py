@@ -360,6 +360,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     seeding: Seeding = Seeding.NONE
     uploaded: int = 0
     """Bytes of a torrent that were uploaded, as last recorded. Status reports have the current number."""
+    seeded_s: int = 0
+    """Seconds for which it has seeded, as last recorded."""
     link_revision: int = 0
     copies: tuple[Copy, ...] = ()
     delivery_due: bool = False
@@ -377,6 +379,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def assigned_to(self) -> str | None:
         """The node that works on the task now, if any."""
         return self.node if self.state in ASSIGNED else None
+
+    @property
+    def seeder(self) -> str | None:
+        """The node that should seed the task now, if any."""
+        return self.node if self.seeding is Seeding.ACTIVE else None
 
     @property
     def document(self) -> Document | None:

@@ -83,7 +83,7 @@ SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "
 """Sort keys of `TASKS`; a leading `-` reverses the order. `created` is the order of submission, and
 `-active` has running tasks first, then the newest. `node` and `tag` group the tasks, with the running ones first."""
 
-TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify")
+TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "stop-seeding")
 """Actions without a request body."""
 
 TASK_BULK_ACTIONS = (*TASK_ACTIONS, "remove", "delete", "move", "copy", "edit")

@@ -342,6 +342,7 @@ SUMMARIES = {
     "retry": "Retry a task, its delivery or its copies; download lost files again",
     "cancel": "Cancel a task, or the copy or move of a completed one",
     "verify": "Check all copies of a task's files against their digests",
+    "stop-seeding": "Stop seeding a torrent and keep its files",
 }
 
 for action in paths.TASK_ACTIONS:

@@ -8,6 +8,7 @@ import msgspec
 from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS, size
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
+from ariacluster.domain.seeding import wants_seeding
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
 from ariacluster_node.aria2.interface import Job
@@ -34,6 +35,11 @@ _NOT_FOR_ARIA2 = LOGIN_OPTIONS | {
     "allow-overwrite", "auto-file-renaming", "continue", "index-out", "pause-metadata",
     "bt-metadata-only", "bt-save-metadata", "follow-torrent", "follow-metalink", "dry-run",
 }  # fmt: skip
+
+_SEED_ONLY = {
+    "bt-seed-unverified": "true", "bt-hash-check-seed": "true", "check-integrity": "false", "remote-time": "false",
+}  # fmt: skip
+"""After a check, aria2 would repair the pieces that differ, and so overwrite what the user has written."""
 
 _TEN_YEARS = "5256000"
 """Minutes. aria2 counts the seconds in 32 bits."""
@@ -96,14 +102,14 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
     if SELECT_FILE in options:
-        # Pieces can overlap files that are not selected, and these fragments must not be published. aria2 removes them
-        # only when the download ends, so such a torrent is not seeded.
-        options.setdefault("bt-remove-unselected-file", "true")
-        options.pop("seed-ratio", None)
+        # Pieces can overlap files that are not selected. These fragments are needed to seed, and must not be published.
+        options["bt-remove-unselected-file"] = "true" if _has_unknown_files(job) else "false"
+    if should_seed(job):
+        options |= {"seed-ratio": "0", "seed-time": _TEN_YEARS}  # the worker decides when seeding ends
+    elif not options.keys().isdisjoint(("seed-ratio", "seed-time")):
         options["seed-time"] = "0"
-    if "seed-ratio" in options:
-        # The global seed time of 0 would stop seeding before the ratio is checked.
-        options.setdefault("seed-time", _TEN_YEARS)
+    if job.seed_only:
+        options |= _SEED_ONLY
     return options
 
 
@@ -117,7 +123,12 @@ def unusable_name(job: Job) -> str:
 
 def should_seed(job: Aria2Job) -> bool:
     """Return whether the torrent should be seeded. aria2's own flag is briefly true for every finished torrent."""
-    return bool(str(options_of(job).get("seed-time", "0")).strip("0."))
+    return wants_seeding(job.options) and not (SELECT_FILE in job.options and _has_unknown_files(job))
+
+
+def _has_unknown_files(job: Aria2Job) -> bool:
+    """Return whether only aria2 can parse the torrent, so that everything in the job's folder is published."""
+    return job.document is not None and not job.document.files
 
 
 def speed_option(job: Job, name: str) -> int:

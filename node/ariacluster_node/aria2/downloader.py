@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from ariacluster_node.aria2 import gateway_jobs
 from ariacluster_node.aria2.binary import Program, locate
 from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
-from ariacluster_node.aria2.file_lists import adapt_to_disk, running_files
+from ariacluster_node.aria2.file_lists import adapt_to_disk, prepare_seeding, running_files
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
 from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
 from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, continue_magnet, fault_of_empty
@@ -62,6 +62,9 @@ _NOTHING_SELECTED = "engine.nothing_selected"
 _REMOVE_TIMEOUT_S = 10.0
 """aria2 removes a download within milliseconds, or as soon as its buffers are written."""
 
+_ANNOUNCE_S = 2.0
+"""Time for a seeder's last announce. Without it, a private tracker doesn't count the upload since the previous one."""
+
 _REMOVE_POLL_S = 0.02
 
 _BATCH_SIZE = 64
@@ -81,6 +84,7 @@ class _Running:
 
     job: Aria2Job
     gateway: GatewayDownload
+    speed_limit: int
     split: frozenset[str] = frozenset()
     files: tuple[StagedFile, ...] = ()
 
@@ -179,10 +183,11 @@ class Aria2Downloader:
         """Note a job before aria2 gets it: the download may finish before the response arrives."""
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
-        limit = speed_option(job, "max-download-limit")
-        throttles = (Throttle(lambda: limit), self._throttle)
-        self._running[job.gid] = _Running(job, GatewayDownload(session, job.folder, self._notify, throttles))
-        return self._running[job.gid]
+        throttles = (Throttle(lambda: running.speed_limit), self._throttle)
+        gateway = GatewayDownload(session, job.folder, self._notify, throttles)
+        running: _Running = _Running(job, gateway, speed_option(job, "max-download-limit"))
+        self._running[job.gid] = running
+        return running
 
     async def _add_jobs(self, batch: Sequence[_Running]) -> list[Any]:
         """Return aria2's answers to plain jobs, or to one with a document."""
@@ -207,6 +212,8 @@ class Aria2Downloader:
         )
         if seeds:
             await rpc.multicall([*seeds, Call("aria2.unpause", (job.gid,))])
+        if job.seed_only:  # the next slot is meant for it
+            await rpc.multicall([Call("aria2.changePosition", (job.gid, 0, "POS_SET"))])
         return [answer]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
@@ -239,16 +246,27 @@ class Aria2Downloader:
 
     async def _remove_families(self, gids: set[str]) -> set[str]:
         """Remove downloads with their children, and return those that aria2 still has."""
-        deadline = asyncio.get_running_loop().time() + _REMOVE_TIMEOUT_S
+        began = time.monotonic()
         remaining = gids
         while True:
             found = await self._families()
             remaining = {gid for gid in remaining if gid in found}
-            if not remaining or asyncio.get_running_loop().time() > deadline:
+            if not remaining or (waited := time.monotonic() - began) > _REMOVE_TIMEOUT_S:
                 return remaining
             # A rejected call means that the download has changed or has a new child. The next round handles it.
-            await self._supervisor.rpc.multicall([_removal_call(entry) for gid in remaining for entry in found[gid]])
+            await self._supervisor.rpc.multicall(
+                [_removal_call(entry, may_announce=waited < _ANNOUNCE_S) for gid in remaining for entry in found[gid]]
+            )
             await asyncio.sleep(_REMOVE_POLL_S)
+
+    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
+        if (running := self._running.get(gid)) is None:
+            return
+        running.job = replace(running.job, options={**running.job.options, **options})
+        with self._guard(gid):
+            running.speed_limit = speed_option(running.job, "max-download-limit")
+        family = (await self._families()).get(gid, ())
+        await self._supervisor.rpc.multicall([Call("aria2.changeOption", (entry.gid, options)) for entry in family])
 
     async def reorder(self, gids: Sequence[str]) -> None:
         if self._supervisor.is_on_standby:
@@ -424,7 +442,9 @@ class Aria2Downloader:
             return replace(download, error_message=gateway.reveal(download.error_message))
         if download.error_code == UNKNOWN_ERROR and any(file.is_chunked for file in gateway.files):
             return replace(download, error_code=WRONG_CHECKSUM)  # aria2 gives no reason if the file's size was unknown
-        if download.seeding and not should_seed(job):
+        if job.seed_only:
+            download = replace(download, seeding=download.status not in _ENDED)
+        elif download.seeding and not should_seed(job):
             download = replace(download, seeding=False)
         if not (job.document and job.document.padding_size):
             return download
@@ -445,7 +465,7 @@ class Aria2Downloader:
         """Apply `check_completed` to the downloads that have just become complete."""
         complete = (self._running.get(gid) for gid, one in downloads.items() if one.status == "complete" or one.seeding)
         # Check only once: the files are moved afterwards.
-        if ended := [running for running in complete if running and not running.files]:
+        if ended := [running for running in complete if running and not (running.files or running.job.seed_only)]:
             jobs = []
             for running in ended:
                 job = running.job
@@ -514,16 +534,18 @@ def _prepare(running: _Running, proxy: str) -> GatewayJob | Refused:
     try:
         if document := running.job.document:
             running.job = replace(running.job, document=adapt_to_disk(document, running.job.folder))
+        if running.job.seed_only:
+            prepare_seeding(running.job)
         return gateway_jobs.prepare(running.job, running.gateway, proxy)
     except Exception as error:
         log.warning("download not prepared", task=running.job.gid, error=type(error).__name__)
         return Refused(1, explain(error))
 
 
-def _removal_call(entry: Entry) -> Call:
-    """Return the next call that removes the download. It is forced, because contacting trackers can take a minute."""
+def _removal_call(entry: Entry, *, may_announce: bool = False) -> Call:
+    """Return the next call that removes the download. Usually it is forced, because contacting trackers can take a minute."""
     if entry.status in ("active", "waiting", "paused"):
-        return Call("aria2.forceRemove", (entry.gid,))
+        return Call("aria2.remove" if may_announce and entry.seeder else "aria2.forceRemove", (entry.gid,))
     return Call("aria2.removeDownloadResult", (entry.gid,))
 
 
@@ -554,6 +576,9 @@ class NoDownloader:
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         return [None for _ in gids]
+
+    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
+        """There are no downloads."""
 
     async def reorder(self, gids: Sequence[str]) -> None:
         """There is no queue."""

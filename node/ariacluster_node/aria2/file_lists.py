@@ -5,17 +5,19 @@ A running download has the same files as the finished one, so their numbers neve
 
 import os
 from collections.abc import Collection, Mapping, Sequence
+from itertools import accumulate, pairwise
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from ariacluster.domain.file_names import logical_paths, portable_name, staging_name
 from ariacluster.domain.file_selection import selected_numbers
+from ariacluster.domain.torrent import read_torrent
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job
 from ariacluster_node.aria2.interface import DetailFile
 from ariacluster_node.storage.interface import StagedFile
-from ariacluster_node.storage.partial_downloads import finished_files
+from ariacluster_node.storage.partial_downloads import SUFFIX, finished_files, torrent_control_file
 from ariacluster_node.storage.safe_paths import accepts_file
 
 
@@ -31,6 +33,23 @@ def adapt_to_disk(document: DocumentFile, destination: Path) -> DocumentFile:
     files = tuple(StagedFile(folder + path.removeprefix(document.folder), name) for path, name in document.files)
     moved = frozenset(range(1, len(files) + 1))
     return replace(document, folder=folder, files=files, moved=moved, has_control_file=False)
+
+
+def prepare_seeding(job: Aria2Job) -> None:
+    """Tell aria2 which pieces a complete torrent has. Blocking.
+
+    Without a control file, it would offer those of files that were not selected. With an old one, it would download some again.
+    """
+    document = job.document
+    assert document is not None  # only a task with a torrent seeds again
+    if not document.has_control_file:
+        return
+    torrent = read_torrent(document.data)
+    offsets = list(accumulate((file.length for file in torrent.files), initial=0))
+    selected = set(selected_numbers(job.options, len(torrent.files))) - document.padding
+    ranges = [ends for number, ends in enumerate(pairwise(offsets), 1) if number in selected]
+    path = job.folder / ((document.folder.rstrip("/") or document.files[0].path) + SUFFIX)
+    path.write_bytes(torrent_control_file(torrent.info_hash, torrent.piece_length, offsets[-1], ranges))
 
 
 def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> tuple[StagedFile, ...]:

@@ -34,6 +34,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     error_message: str = ""
     error_kind: FailureKind | None = None
     seeding: bool = False
+    uploaded: int = 0
+    seeders: int = 0
     page: str = ""
     validator: str = ""
     retry_after: int = 0
@@ -64,6 +66,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     linked_document: DocumentFile | None = None
     """The torrent or Metalink that `urls` have led to in an earlier attempt."""
+    seed_only: bool = False
+    """The selected files of its torrent are complete and published, so aria2 must not write to them."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 
@@ -149,6 +153,9 @@ class Downloader(Protocol):
 
         Returns None or `Unavailable` for each.
         """
+
+    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
+        """Give a download other `live_options`. It keeps its connections. Unknown GID: no-op."""
 
     async def reorder(self, gids: Sequence[str]) -> None:
         """Move waiting downloads to the end of the queue, in this order. Those that have started meanwhile continue."""

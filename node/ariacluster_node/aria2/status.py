@@ -20,6 +20,8 @@ KEYS = [
     "completedLength",
     "downloadSpeed",
     "uploadSpeed",
+    "uploadLength",
+    "numSeeders",
     "connections",
     "errorCode",
     "errorMessage",
@@ -42,6 +44,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     completed_length: int = 0
     download_speed: int = 0
     upload_speed: int = 0
+    upload_length: int = 0
+    num_seeders: int = 0
     connections: int = 0
     error_code: int = 0
     error_message: str = ""
@@ -98,6 +102,8 @@ def fold(root: str, family: Iterable[Entry]) -> Download:
         completed=sum(entry.completed_length for entry in payload),
         speed=sum(entry.download_speed for entry in payload),
         upload_speed=sum(entry.upload_speed for entry in payload),
+        uploaded=sum(entry.upload_length for entry in payload),
+        seeders=sum(entry.num_seeders for entry in payload),
         connections=sum(entry.connections for entry in payload),
         error_code=failed.error_code if failed else 0,
         error_message=failed.error_message if failed else "",

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FINAL, TRANSITIONS, RpcRequest, Task, TaskState
+from ariacluster.domain.task import FINAL, TRANSITIONS, RpcRequest, Seeding, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -32,7 +32,7 @@ from ariacluster_node.aria2_rpc.tell_status import (
     uris_of,
 )
 from ariacluster_node.lock.authentication import Principal
-from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume
+from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume, StopSeeding
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.credential_detection import redact_url
@@ -313,6 +313,9 @@ class Aria2Methods:
 
     async def _remove(self, gid: str) -> str:
         task = self._find(gid)
+        if task.seeding and task.state is TaskState.COMPLETED:
+            await self._replica.change(StopSeeding(task.id))
+            return task.id
         if task.state in FINAL:
             raise RpcError(f"Active Download not found for GID#{task.id}")
         await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
@@ -320,30 +323,35 @@ class Aria2Methods:
 
     async def _pause(self, gid: str) -> str:
         task = self._find(gid)
-        if task.state not in TRANSITIONS["pause"].sources:
+        if task.state not in TRANSITIONS["pause"].sources and not (task.seeder and task.state is TaskState.COMPLETED):
             raise RpcError(f"GID#{task.id} cannot be paused now")
         await self._replica.change(Pause(task.id))
         return task.id
 
     async def _unpause(self, gid: str) -> str:
         task = self._find(gid)
-        if task.state is not TaskState.PAUSED:
+        if task.state is not TaskState.PAUSED and task.seeding is not Seeding.PAUSED:
             raise RpcError(f"GID#{task.id} cannot be unpaused now")
         await self._replica.change(Resume(task.id))
         return task.id
 
     async def _pause_all(self) -> str:
-        return await self._change_all(Pause, (TaskState.DOWNLOADING, TaskState.QUEUED, TaskState.PENDING))
+        return await self._change_all(
+            Pause, (TaskState.DOWNLOADING, TaskState.QUEUED, TaskState.PENDING), Seeding.ACTIVE
+        )
 
     async def _unpause_all(self) -> str:
-        return await self._change_all(Resume, (TaskState.PAUSED,))
+        return await self._change_all(Resume, (TaskState.PAUSED,), Seeding.PAUSED)
 
     async def _purge(self) -> str:
         return await self._change_all(Remove, FINAL)
 
-    async def _change_all(self, command: Callable[[str], Command], states: Iterable[TaskState]) -> str:
+    async def _change_all(
+        self, command: Callable[[str], Command], states: Iterable[TaskState], seeding: Seeding = Seeding.NONE
+    ) -> str:
         state = self._replica.state
         task_ids = [task_id for task_state in states for task_id in state.by_state[task_state].values()]
+        task_ids += [task_id for task_id in state.seeding if state.tasks[task_id].seeding is seeding]
         outcomes = await self._replica.propose_many([command(task_id) for task_id in task_ids], at_once=MAX_IN_FLIGHT)
         if any(outcome and outcome.code == NoQuorum.code for outcome in outcomes):
             raise NoQuorum("standalone.own_only")
@@ -455,7 +463,7 @@ class Aria2Methods:
 
     async def _change_option(self, gid: str, options: Mapping[str, Any]) -> str:
         task = self._find(gid)
-        if task.state in FINAL:
+        if task.state in FINAL and not task.seeding:
             raise RpcError(f"Cannot change option for GID#{task.id}")
         wanted, is_document = aria2_options.normalized(options, aria2_options.DOWNLOAD), is_document_link(task)
         fields = aria2_options.task_fields(wanted, is_document=is_document)

@@ -14,6 +14,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from ariacluster.domain.errors import TaskGuard
+from ariacluster.domain.seeding import MAX_INTERRUPTION_S
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.messages import message
 from ariacluster.units import format_size
@@ -29,7 +30,7 @@ from ariacluster_node.scheduler.placement import (
     stays_on,
 )
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import Assign, Command, Move, Release, UseSpare
+from ariacluster_node.state.commands import Assign, Command, Move, Release, StopSeeding, UseSpare
 from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
 from ariacluster_node.state.queue import Origins, PendingQueue, overtakes
 from ariacluster_node.system.status_report import NodeView, StatusReport
@@ -135,6 +136,7 @@ class _Decision:
         # Release first, in a decision of its own: a released task may be more urgent than the pending ones.
         for part in (
             self._release(),
+            self._end_seeding(),
             self._use_spares(),
             self._unblock(),
             self._evacuate(),
@@ -163,6 +165,22 @@ class _Decision:
                 with self._guard(task.id):
                     crashed = view is not None and view.vanished and not self._had_network_problem(task)
                     yield Release(task.id, task.attempt, reason, silent_ms=round(silent * 1000), crashed=crashed)
+
+    def _end_seeding(self) -> Iterator[Command]:
+        """End the seeding on nodes that can't do that themselves."""
+        for node, task_ids in sorted(self._state.seeders.items()):
+            if self._cannot_seed(node):
+                reason = message("seeding.ended", reason=message("seeding.no_node", node=self._state.name_of(node)))
+                yield from (StopSeeding(one, self._state.tasks[one].attempt, reason) for one in sorted(task_ids))
+
+    def _cannot_seed(self, node: str) -> bool:
+        if (view := self._views.get(node)) is None or view.member.witness:
+            return True
+        if node in self._lost:
+            return 0 < view.member.lost_since < self._now - 1000 * MAX_INTERRUPTION_S
+        # A worker that has started without its disk waits for it.
+        report = view.report
+        return bool(view.member.folder_away and report and not report.tasks and report.uptime > MAX_INTERRUPTION_S)
 
     def _had_network_problem(self, task: Task) -> bool:
         """Return whether a node that seemed to have crashed during this task is back without having restarted."""
@@ -426,7 +444,7 @@ class _Decision:
         waiting = min(self._state.load_of(c.id) - c.slots, self._state.idle_count(c.id))
         running = c.view.report.tasks.values() if c.view.report and waiting > 0 else ()
         # Twice the time, because the report is up to a second old.
-        ending = sum(0 < one.total <= one.completed + 2 * SOON_S * one.speed for one in running)
+        ending = sum(0 < one.total <= one.completed + 2 * SOON_S * one.speed for one in running if not one.seeding)
         return waiting - max(ending, c.completions_within(SOON_S))
 
     def _may_return(self, node: str | None) -> bool:

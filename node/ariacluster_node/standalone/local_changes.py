@@ -28,6 +28,7 @@ from ariacluster_node.state.commands import (
     ImportTask,
     Pause,
     Proposal,
+    RecordSeeding,
     Refusal,
     Relink,
     Remove,
@@ -37,6 +38,7 @@ from ariacluster_node.state.commands import (
     SetFileInfo,
     SetQueuePosition,
     Start,
+    StopSeeding,
     Submit,
     UseOrigin,
     Withdraw,
@@ -56,7 +58,7 @@ RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
-    RunControl | Edit | SetQueuePosition | Remove
+    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
@@ -209,11 +211,24 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         commands = tuple(_local_commands(change, own, task, me))
         apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
         task = state.tasks[own.id]
+    if own.result and own.result == task.result:
+        task = _with_seeding(change, own, task)
     if (result := _new_result(change)) is None:
         return task
     if result == task.result:
         return replace(task, copies=tuple(_as_last_checked(copy, own) for copy in task.copies))
     return task if _is_leaving(own, cluster) else replace(task, kept_manifests=(*task.kept_manifests, result.manifest))
+
+
+def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
+    """Return the cluster's version of a task with what this node has seeded. Seeding that either side has ended stays so."""
+    is_changed = own.seeding is not change.base.seeding or own.result != change.base.result
+    return replace(
+        known,
+        seeding=own.seeding if known.seeding and is_changed else known.seeding,
+        uploaded=max(own.uploaded, known.uploaded),
+        seeded_s=max(own.seeded_s, known.seeded_s),
+    )
 
 
 def _as_last_checked(copy: Copy, own: Task) -> Copy:
@@ -286,7 +301,12 @@ def _edits(base: Task, own: Task, known: Task) -> Iterator[Command]:
     """Yield the commands that give the cluster's task the fields that the user has changed here."""
     names = {name for name in own.spec.__struct_fields__ if getattr(own.spec, name) != getattr(base.spec, name)}
     if known.result is not None:
-        names &= {"deliver_to", "copies"}  # an edit of any other field would be refused as a whole
+        # An edit of any other field would be refused as a whole.
+        names &= (
+            {"deliver_to", "copies", "options"}
+            if known.seeding and own.result == known.result
+            else {"deliver_to", "copies"}
+        )
     if names & _REQUEST:
         # A mix could send the secrets of one side to the server or proxy of the other. No command brings an upload back.
         is_possible = own.spec.document in (None, known.spec.document)

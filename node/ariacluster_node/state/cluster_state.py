@@ -131,6 +131,8 @@ class ClusterState:
         """Tasks whose copies need attention now or in the future, see `is_watched`."""
         self.seeding: dict[str, None] = {}
         """Tasks that seed, or whose seeding is paused."""
+        self.seeders: dict[str, set[str]] = {}
+        """Tasks by their `seeder`."""
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
@@ -244,6 +246,8 @@ class ClusterState:
             self.watched[task.id] = None
         if task.seeding:
             self.seeding[task.id] = None
+            if task.seeder:
+                self.seeders.setdefault(task.seeder, set()).add(task.id)
         if (node := task.assigned_to) is not None:
             self._assigned.setdefault(node, set()).add(task.id)
             if task.state is TaskState.QUEUED:
@@ -383,6 +387,10 @@ class ClusterState:
             self.queue.discard(task)
         self.watched.pop(task.id, None)
         self.seeding.pop(task.id, None)
+        if seeder := task.seeder:
+            self.seeders[seeder].discard(task.id)
+            if not self.seeders[seeder]:
+                del self.seeders[seeder]
         if (node := task.assigned_to) is not None:
             self._assigned[node].discard(task.id)
             if not self._assigned[node]:

@@ -95,7 +95,8 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 class Complete(msgspec.Struct, frozen=True, tag="complete"):
     """The node has downloaded, verified and published all files. `validator`: of the response that it saved. `copy`:
     their folder and paths; by default, the folder that the node has registered. `files_hash`: of the spec for which they
-    were published, because it may have been edited since; 0 fits any."""
+    were published, because it may have been edited since; 0 fits any. `is_seeding`: see `will_seed`. `uploaded`: bytes so
+    far."""
 
     task: str
     attempt: int
@@ -103,6 +104,8 @@ class Complete(msgspec.Struct, frozen=True, tag="complete"):
     validator: str = ""
     copy: Copy | None = None
     files_hash: int = 0
+    is_seeding: bool = False
+    uploaded: int = 0
 
 
 class CompleteEarlier(msgspec.Struct, frozen=True, tag="complete_earlier"):
@@ -228,7 +231,8 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
 
 
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
-    """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change.
+    """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change, and its
+    options while it seeds.
 
     `expected_hash`: `task.spec_hash` of the spec that the change is based on, so that concurrent changes are not lost.
     `size`: new size in bytes, 0 if unknown, None if unchanged.
@@ -251,6 +255,23 @@ class Cancel(msgspec.Struct, frozen=True, tag="cancel"):
     """End an unfinished task. Of a completed one, cancel the copies, moves and deliveries that have not arrived."""
 
     task: str
+
+
+class RecordSeeding(msgspec.Struct, frozen=True, tag="record_seeding"):
+    """Record how many bytes a downloaded torrent has uploaded in all, and for how many seconds it has seeded."""
+
+    task: str
+    attempt: int
+    uploaded: int
+    seeded_s: int
+
+
+class StopSeeding(msgspec.Struct, frozen=True, tag="stop_seeding"):
+    """End the seeding of a torrent; its files stay. `attempt`: 0 matches any. `reason`: set if it can't continue."""
+
+    task: str
+    attempt: int = 0
+    reason: str = ""
 
 
 class Remove(msgspec.Struct, frozen=True, tag="remove"):
@@ -561,7 +582,7 @@ AttemptCommand = HandoffDone | Start | Fail | Release | Withdraw | UseSpare | Us
 
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
-    | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove
+    | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
 )  # fmt: skip
 """Commands that change one task."""
 

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     NO_DATA,
     Copy,
@@ -14,6 +15,7 @@ from ariacluster.domain.task import (
     CopyState,
     FailureKind,
     Result,
+    Seeding,
     Task,
     TaskSpec,
     TaskState,
@@ -100,16 +102,19 @@ def files_hash(spec: TaskSpec) -> int:
     return short_hash((spec.checksum, spec.dir, spec.out, *map(spec.options.get, ("select-file", "index-out")))) + 1
 
 
-def add_files(state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int) -> Outcome:
-    """End the download, because the task's node has published its files."""
+def add_files(
+    state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int, *, is_seeding: bool = False
+) -> Outcome:
+    """End the download, because the task's node has published its files. `is_seeding`: see `will_seed`."""
     member = state.members.get(task.node or "")
     folder = reported.folder if reported else member.folder if member else task.node or ""
     named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
     copy = Copy(folder=folder, paths=reported.paths if reported else None, original=True, delivered=folder in named)
     is_due = bool(task.spec.deliver_to) and named != [folder]
+    seeding = Seeding.ACTIVE if will_seed(task, is_seeding) else Seeding.NONE
     name = "deliver" if is_due else "complete"
     return state.transition(
-        _with(task, copy, at), name, at, result=result, delivery_due=is_due, not_before=0, **NO_DATA
+        _with(task, copy, at), name, at, result=result, seeding=seeding, delivery_due=is_due, not_before=0, **NO_DATA
     )
 
 
@@ -126,6 +131,7 @@ def without_files(state: ClusterState, task: Task) -> Task:
     spec = task.spec if can_run else replace(task.spec, node=None)
     asked = (copy for copy in task.copies if copy.job is CopyJob.USER)
     jobs = tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
+    task = replace(task, seeding=Seeding.NONE, uploaded=0, seeded_s=0)
     return replace(task, spec=spec, result=None, copies=jobs, delivery_due=False, source="", validator="")
 
 

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.task import DOWNLOADED, FINAL, NO_DATA, Task, TaskSpec, TaskState, spec_hash, spec_size
+from ariacluster.domain.option_changes import have_same_files, start_options
+from ariacluster.domain.task import DOWNLOADED, FINAL, NO_DATA, Seeding, Task, TaskSpec, TaskState, spec_hash, spec_size
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, file_commands
 from ariacluster_node.state.cluster_state import ClusterState
@@ -24,6 +25,7 @@ from ariacluster_node.state.commands import (
     Move,
     Outcome,
     Pause,
+    RecordSeeding,
     Refusal,
     Release,
     Relink,
@@ -32,6 +34,7 @@ from ariacluster_node.state.commands import (
     SetFileInfo,
     SetQueuePosition,
     Start,
+    StopSeeding,
     Submit,
     UseSpare,
     Withdraw,
@@ -176,8 +179,10 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
     if expired:
         state.holds = {origin: hold for origin, hold in state.holds.items() if origin not in expired}
     failure_commands.record_reachable(state, task, at)
-    task = msgspec.structs.replace(task, validator=command.validator or task.validator, reason=reason)
-    return file_commands.add_files(state, task, command.result, command.copy, at)
+    task = msgspec.structs.replace(
+        task, validator=command.validator or task.validator, reason=reason, uploaded=max(0, command.uploaded)
+    )
+    return file_commands.add_files(state, task, command.result, command.copy, at, is_seeding=command.is_seeding)
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
@@ -208,11 +213,38 @@ def _use_spare(state: ClusterState, task: Task, command: UseSpare, at: int) -> O
     return state.transition(task, "release", at, reason=reason, data_node=command.node, spare_nodes=others)
 
 
+def _record_seeding(state: ClusterState, task: Task, command: RecordSeeding, _at: int) -> Outcome:
+    # The last counts arrive after a user has paused or stopped it.
+    if task.attempt != command.attempt or task.result is None:
+        return state.stale_attempt(task, command.attempt)
+    uploaded, seeded_s = max(task.uploaded, command.uploaded), max(task.seeded_s, command.seeded_s)
+    if (uploaded, seeded_s) != (task.uploaded, task.seeded_s):
+        state.put(msgspec.structs.replace(task, uploaded=uploaded, seeded_s=seeded_s))
+    return None
+
+
+def _stop_seeding(state: ClusterState, task: Task, command: StopSeeding, at: int) -> Outcome:
+    if command.attempt not in (0, task.attempt):
+        return state.stale_attempt(task, command.attempt)
+    if not task.seeding:
+        return Refusal("invalid_transition", message("refused.not_seeding", id=task.id))
+    return _set_seeding(state, msgspec.structs.replace(task, reason=command.reason or task.reason), Seeding.NONE, at)
+
+
+def _set_seeding(state: ClusterState, task: Task, seeding: Seeding, at: int) -> Outcome:
+    state.put(msgspec.structs.replace(task, seeding=seeding, updated_at=at))
+    return None
+
+
 def _pause(state: ClusterState, task: Task, _command: Pause, at: int) -> Outcome:
+    if task.seeding is Seeding.ACTIVE:
+        return _set_seeding(state, task, Seeding.PAUSED, at)
     return state.transition(task, "pause", at, reason="", not_before=0)
 
 
 def _resume(state: ClusterState, task: Task, _command: Resume, at: int) -> Outcome:
+    if task.seeding is Seeding.PAUSED:
+        return _set_seeding(state, task, Seeding.ACTIVE, at)
     due = _not_before(task.spec.not_before, at)
     return state.transition(task, "resume", at, not_before=due) or _forget_outages(state, task)
 
@@ -260,8 +292,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
-    only_delivery = msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies) == new
-    if (task.state in FINAL or task.result) and not (task.state in DOWNLOADED and only_delivery):
+    if (task.state in FINAL or task.result) and not (task.state in DOWNLOADED and _may_edit_downloaded(task, new)):
         return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
     if old == new:
         return None
@@ -289,6 +320,15 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     return None
 
 
+def _may_edit_downloaded(task: Task, new: TaskSpec) -> bool:
+    """Return whether the edit changes only the task's delivery, and how it seeds."""
+    old = task.spec
+    # A new proxy could read the passkeys in its torrent.
+    is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
+    options = new.options if task.seeding and is_safe and have_same_files(old.options, new.options) else old.options
+    return msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies, options=options) == new
+
+
 def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:
     if task.state in FINAL or task.result:
         return Refusal("invalid_transition", message("refused.not_queued", id=command.task, state=task.state))
@@ -302,8 +342,12 @@ def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
     """Return whether a running attempt must be restarted because aria2's options changed or the node no longer
     qualifies."""
     old = task.spec
-    compared = ("options", "headers", "checksum")  # the file gets its name when it is published
-    if any(getattr(old, name) != getattr(new, name) for name in compared):
+    # `dir` and `out` don't count: the file gets its name when it is published.
+    if (start_options(old.options), old.headers, old.checksum) != (
+        start_options(new.options),
+        new.headers,
+        new.checksum,
+    ):
         return True
     member = state.members.get(task.node or "")
     return member is not None and not member.may_run(new.node, new.tags.items())
@@ -317,7 +361,7 @@ def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outco
     if task.state is TaskState.COMPLETED and (without_jobs := file_commands.without_jobs(task, at)) != task:
         state.put(without_jobs)
         return None
-    return state.transition(task, "cancel", at, reason="", not_before=0, **NO_DATA)
+    return state.transition(task, "cancel", at, seeding=Seeding.NONE, reason="", not_before=0, **NO_DATA)
 
 
 def _not_before(requested: int, at: int) -> int:
@@ -344,4 +388,6 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Edit: _edit,
     SetQueuePosition: _set_queue_position,
     Cancel: _cancel,
+    RecordSeeding: _record_seeding,
+    StopSeeding: _stop_seeding,
 }

@@ -18,7 +18,7 @@ from ariacluster_node.storage.interface import BLOCK_BYTES, Listing, PublishRequ
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
 from ariacluster_node.storage.partial_downloads import finished_files
 from ariacluster_node.storage.publisher import Publisher, attempt
-from ariacluster_node.storage.safe_paths import DATA, real_folder, remove, sync_path, write_durably
+from ariacluster_node.storage.safe_paths import DATA, is_unchanged, real_folder, remove, sync_path, write_durably
 from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
 
 log = structlog.get_logger()
@@ -27,7 +27,7 @@ _COMPLETE = "whole"
 """File that marks a download as complete, see `_Mark`."""
 
 _LINKS = "twin"
-"""Folder with hard links to the data. They are published while aria2 seeds the originals."""
+"""Folder with hard links to the data, or copies if the disk has none. They are published while aria2 seeds the originals."""
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -67,7 +67,7 @@ class FinishedDownloads:
         self._warned: set[str] = set()
         self._syncs: dict[str, _Sync] = {}
         self._copied: dict[str, tuple[Path, Listing]] = {}
-        """The folder on another disk that has the task's files, and their digests."""
+        """The folder with copies of the task's files, and their digests."""
 
     def receipt_of(self, task_id: str) -> Manifest | None:
         """Return the manifest that was made from the task's staging folder, whether that still exists or not."""
@@ -106,6 +106,26 @@ class FinishedDownloads:
         is_there = data and mark and mark.files and all(os.path.lexists(data / file.path) for file in mark.files)
         return StagingFolder(None, content_hash=mark.content if mark and is_there else None)
 
+    def seed_folder(self, task_id: str) -> Path | None:
+        """See `DownloadStorage`."""
+        data, mark, manifest = self._folder.data_of(task_id), self._mark_of(task_id), self.receipt_of(task_id)
+        if not (data and mark and manifest and len(mark.files) == len(manifest.files)):
+            return None
+        is_in_use = False
+        for staged, file in zip(mark.files, manifest.files, strict=True):
+            try:
+                status = os.lstat(data / staged.path)
+            except (FileNotFoundError, NotADirectoryError):
+                return None
+            # An edit of a published file also changes its hard link. A copy may have a rounded time, but can't do that.
+            is_linked = status.st_nlink > 1
+            if not is_unchanged(status, file.size, file.modified if is_linked else status.st_mtime_ns):
+                return None
+            is_in_use = is_in_use or is_linked or os.path.lexists(self._folder.root / file.path)
+        if not is_in_use:
+            self._folder.check_disk(manifest.dir)  # raises if the files only seem to be gone, because their disk is
+        return data if is_in_use else None
+
     def sync(self, request: PublishRequest) -> bool:
         """Mark the download as complete, and sync it. Return False if there is nothing to publish."""
         if self._folder.data_of(request.task_id) is None or self.receipt_of(request.task_id):
@@ -118,11 +138,13 @@ class FinishedDownloads:
         return True
 
     async def copy_to_disk(self, request: PublishRequest) -> None:
-        """Copy the files to the disk of their `dir`, if that is another one. Raises `Unavailable`."""
+        """Copy the files to the disk of their `dir`, if that is another one or can't link a seed. Raises `Unavailable`."""
         task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
 
         def prepare() -> tuple[Path, Listing] | None:
             folder = self._folder.staging_for(request.dir) / task_id
+            if folder == data.parent and request.seeding and not _has_hard_links(folder):
+                folder /= _LINKS
             if folder in (data.parent, self._copied.get(task_id, (None,))[0]) or self.receipt_of(task_id):
                 return None
             files = [(file.path, (data / file.path).lstat()) for file in self._files_of(request)]
@@ -202,15 +224,12 @@ class FinishedDownloads:
         folder = self._folder.of_task(request.task_id)
         staged = {number: folder / DATA / file.path for number, file in enumerate(files, 1)}
         copied = self._copied.pop(request.task_id, None)
-        if copied and copied[0].parent == self._folder.staging_for(request.dir):
+        if copied and copied[0].is_relative_to(self._folder.staging_for(request.dir)):
             folder = copied[0]
             staged = {number: folder / str(number) for number in staged}
         elif request.seeding:
-            remove(folder / _LINKS)
-            (folder / _LINKS).mkdir()
-            for number, path in staged.items():
-                staged[number] = folder / _LINKS / str(number)
-                os.link(path, staged[number], follow_symlinks=False)
+            with suppress(OSError):  # the files matter more than seeding, which ends when it finds them gone
+                staged = _linked(staged, folder / _LINKS)
         return self._publisher.plan(manifest, staged, folder, reserved)
 
     def _receipt(self, manifest: Manifest) -> Receipt:
@@ -266,6 +285,24 @@ class FinishedDownloads:
             raise
         state.is_done = True
         return state
+
+
+def _linked(files: dict[int, Path], folder: Path) -> dict[int, Path]:
+    """Return hard links to the files in a new `folder`."""
+    remove(folder)
+    folder.mkdir()
+    for number, path in files.items():
+        os.link(path, folder / str(number), follow_symlinks=False)
+    return {number: folder / str(number) for number in files}
+
+
+def _has_hard_links(folder: Path) -> bool:
+    """Try to link the mark in a task's staging folder."""
+    try:
+        _linked({1: folder / _COMPLETE}, folder / "trial")
+    except OSError:
+        return False
+    return True
 
 
 def _digest_of(path: Path, size: int) -> bytes:

@@ -187,6 +187,10 @@ class DownloadStorage(Protocol):
     async def is_intact(self, task_id: str) -> bool:
         """Return whether all published files of a task are still there and unchanged. False if none were published."""
 
+    async def seed_folder(self, task_id: str) -> Path | None:
+        """Return the folder with the files that were published with `seeding`. None if one of them has changed, or the user has
+        deleted all."""
+
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         """Delete the staging folders of tasks. Published files stay: they belong to the user. Unknown id: no-op. Returns
         None or `Unavailable` for each."""

@@ -4,7 +4,7 @@ import errno
 import hashlib
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +31,7 @@ _SMALL_HOLE = 64 << 10
 """Sending this many zeros is cheaper than another request."""
 
 _VERSION = 1
+_CHECK_INFO_HASH = 1
 _BLOCK = 16 << 10
 """aria2 tracks incomplete pieces in blocks of this size."""
 
@@ -57,6 +58,17 @@ def read_lengths(data: bytes) -> Lengths:
     except (struct.error, ValueError) as error:
         reason = "it is cut short" if isinstance(error, struct.error) else str(error)
         raise Unavailable("partial.control_file", reason=reason) from None
+
+
+def torrent_control_file(info_hash: str, piece_length: int, total: int, ranges: Iterable[tuple[int, int]]) -> bytes:
+    """Return a control file that lists all pieces with bytes of the `ranges` (start, stop) as complete."""
+    field = bytearray(-(-total // (8 * piece_length)))
+    for start, stop in ranges:
+        for piece in range(start // piece_length, -(-stop // piece_length)) if start < stop else ():
+            field[piece // 8] |= 0x80 >> piece % 8
+    digest = bytes.fromhex(info_hash)
+    lengths = _LENGTHS.pack(piece_length, total, 0, len(field))
+    return _HEAD.pack(_VERSION, _CHECK_INFO_HASH, len(digest)) + digest + lengths + field + _COUNT.pack(0)
 
 
 def completed_bytes(data: Path) -> int:

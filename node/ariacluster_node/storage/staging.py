@@ -117,7 +117,7 @@ class LocalDownloadStorage:
         await in_thread("storage.cannot_write", arrange)
 
     async def sync(self, request: PublishRequest) -> None:
-        if await in_thread("storage.cannot_write", self._finished.sync, request) and request.dir:
+        if await in_thread("storage.cannot_write", self._finished.sync, request) and (request.dir or request.seeding):
             await self._finished.copy_to_disk(request)
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
@@ -140,6 +140,9 @@ class LocalDownloadStorage:
         return (
             manifest is not None and not manifest.moves and not (await self.files.check(manifest.id, Depth.SURE)).faults
         )
+
+    async def seed_folder(self, task_id: str) -> Path | None:
+        return await in_thread("storage.cannot_read", self._finished.seed_folder, task_id)
 
     async def discard_all(self, task_ids: Sequence[str]) -> list[Unavailable | None]:
         def discard_all() -> list[Unavailable | None]:

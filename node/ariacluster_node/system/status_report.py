@@ -7,7 +7,7 @@ from ariacluster.domain.member import Member
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """Progress of one attempt, in bytes and bytes per second. Sent in status reports, never written to the log.
-    `stalled_for`: whole minutes without progress."""
+    `stalled_for`: whole minutes without progress. A torrent that is `seeding` is not `active`: it has no slot."""
 
     attempt: int
     completed: int = 0
@@ -19,6 +19,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     uploaded: int = 0
     upload_speed: int = 0
     seeders: int = 0
+    seeding: bool = False
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, kw_only=True):

@@ -18,7 +18,7 @@ from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
 from ariacluster_node.state.api_resources import can_keep, task_resource
-from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, Verify, WantCopy
+from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
 from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
@@ -26,12 +26,13 @@ from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.submit import Submissions
 
-ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify]] = {
+ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
     "pause": Pause,
     "resume": Resume,
     "retry": Retry,
     "cancel": Cancel,
     "verify": Verify,
+    "stop-seeding": StopSeeding,
 }
 
 MIN_PREFIX = 4
@@ -66,7 +67,7 @@ class TaskActions:
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
-        """Pause, resume, retry, cancel or verify a task."""
+        """Run one of the `ACTIONS`."""
         if action not in ACTIONS:
             raise NotFound(
                 "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])

@@ -13,14 +13,14 @@ from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.state.commands import Cancel, Pause, Refusal, Remove, Resume, Retry, Verify
+from ariacluster_node.state.commands import Command, Refusal, Remove
 from ariacluster_node.state.file_locations import folders_of, stored_bytes
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
-COMMANDS: dict[str, Callable[[str], Pause | Resume | Retry | Cancel | Verify | Remove]] = {
+COMMANDS: dict[str, Callable[[str], Command]] = {
     **ACTIONS,
     "remove": Remove,
     "delete": partial(Remove, data=True),

@@ -26,7 +26,7 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
-from ariacluster.domain.task import FINAL, ClientPaths, RpcRequest, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.task import ClientPaths, RpcRequest, Task, TaskSpec, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -175,7 +175,7 @@ class Submissions:
                 return
             except Conflict:
                 current = self._replica.state.tasks.get(task.id)
-                if not tries_left or current is None or current.state in FINAL or current.spec == task.spec:
+                if not tries_left or current is None or current.spec == task.spec:
                     raise
 
     async def refresh_copies(self, task_ids: Iterable[str]) -> None:

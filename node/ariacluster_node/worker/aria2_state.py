@@ -11,6 +11,7 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, Unavailable
 from ariacluster.domain.file_names import staging_name
 from ariacluster.domain.member import Member
+from ariacluster.domain.option_changes import live_options
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Document, Task
 from ariacluster_node.aria2.crash_isolation import AttemptRef, CrashingTask, CrashTracker
@@ -66,6 +67,8 @@ class Aria2State:
         self._addresses: dict[str, str] = {}
         """This machine's address when each active download was first seen."""
         self._kept: dict[str, tuple[DocumentFile, Document]] = {}
+        self._options: dict[str, Mapping[str, str]] = {}
+        """The task's options when aria2 last got them."""
         self._clock = clock
         self._credentials = credentials
         self._documents = documents
@@ -136,12 +139,15 @@ class Aria2State:
             except AriaClusterError as error:
                 errors[prepared.task.id] = error
         attempts = {task.id: task.attempt for task, *_ in prepared_tasks}
+        self._options.update((task.id, task.spec.options) for task, *_ in prepared_tasks)
         self.attempts.update((job.gid, attempts[job.gid]) for job in jobs)
         for job, refusal in zip(jobs, await self._downloader.add_all(jobs) if jobs else (), strict=True):
             if refusal is not None:
                 errors[job.gid] = refusal
             if isinstance(refusal, InvalidInput):
                 self.attempts.pop(job.gid, None)
+            if job.seed_only and refusal is None:
+                self.downloads[job.gid] = Download(gid=job.gid, status="waiting", seeding=True)
         return [errors.get(task.id) for task, *_ in prepared_tasks]
 
     async def _job(self, prepared: PreparedTask) -> Job:
@@ -151,7 +157,9 @@ class Aria2State:
             spec = msgspec.structs.replace(spec, urls=(spec.urls[task.spec.urls.index(mirror)],))
         document = await self._documents.file_of(spec.document, spec.options) if spec.document else None
         linked_document = None
-        if task.linked_document and spec.checksum is None:  # a checksum refers to the file behind the link itself
+        if task.result and task.linked_document:  # to seed, the link is of no use
+            linked_document = await self._documents.file_of(task.linked_document, spec.options)
+        elif task.linked_document and spec.checksum is None:  # a checksum refers to the file behind the link itself
             with suppress(AriaClusterError):  # no node has it now, so ask the link
                 linked_document = await self._documents.file_of(task.linked_document, spec.options)
         return Job(
@@ -168,6 +176,7 @@ class Aria2State:
             connections=task.connections,
             local_servers=self._local_servers(task),
             size=task.size,
+            seed_only=task.result is not None,
         )
 
     async def keep_documents(self, tasks: Sequence[Task]) -> list[Command]:
@@ -198,6 +207,15 @@ class Aria2State:
                 self.downloads.pop(gid, None)
         return errors
 
+    async def change_options(self, tasks: Mapping[str, Task]) -> None:
+        """Apply the edits that need no restart."""
+        self._options = {gid: options for gid, options in self._options.items() if gid in self.attempts}
+        for gid, old in self._options.items():
+            if gid in tasks and (new := tasks[gid].spec.options) is not old and self.runs(gid):
+                if live_options(new) != live_options(old):
+                    await self._downloader.change_options(gid, live_options(new))
+                self._options[gid] = new
+
     async def reorder(self, tasks: Mapping[str, Task]) -> None:
         """Let urgent downloads start before the others that wait."""
         if gids := corrected_order(self.downloads, tasks):
@@ -220,13 +238,17 @@ class Aria2State:
             self.attempts[gid], self._addresses[gid] = NO_ATTEMPT, address
         return disconnected
 
-    async def set_limits(self, member: Member | None, settings: ClusterSettings, speed_share: int) -> None:
+    async def set_limits(
+        self, member: Member | None, settings: ClusterSettings, tasks: Mapping[str, Task], speed_share: int
+    ) -> None:
         """Apply the limits set for this node or for the whole cluster. `speed_share`: bytes/s, 0 for no limit."""
         if member is None:
             return
-        seeding = sum(download.seeding for download in self.downloads.values())  # they occupy slots in aria2
+        # Torrents that seed occupy slots in aria2. One that is about to be removed must not leave its slot to a download.
+        complete = (tasks.get(gid) for gid, download in self.downloads.items() if download.seeding)
+        seeding = sum(member.id in (task.seeder, task.assigned_to) for task in complete if task)
         limit = min((one for one in (member.limits.download_limit, speed_share) if one), default=0)
-        active = sum(download.status == "active" for download in self.downloads.values()) - seeding
+        active = sum(download.status == "active" and not download.seeding for download in self.downloads.values())
         limits = Aria2Limits(
             # With 0 slots the leader assigns nothing; running downloads continue.
             slots=max(1, settings.slots_of(member)) + seeding,

@@ -72,9 +72,12 @@ def download_failed(task: Task, download: Download) -> Fail:
     )
 
 
-def attempt_completed(task: Task, receipt: Receipt, validator: str = "") -> Complete:
+def attempt_completed(task: Task, receipt: Receipt, download: Download | None = None) -> Complete:
     result, copy = _reported(receipt)
-    return Complete(task.id, task.attempt, result, validator, copy, receipt.files_hash)
+    download = download or Download(gid=task.id, status="complete")
+    return Complete(
+        task.id, task.attempt, result, download.validator, copy, receipt.files_hash, download.seeding, download.uploaded
+    )
 
 
 def completed_earlier(task: Task, receipt: Receipt, node: str) -> CompleteEarlier:

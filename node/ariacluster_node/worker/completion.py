@@ -11,6 +11,7 @@ import structlog
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, keeping_page
 from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
@@ -76,7 +77,6 @@ class Completion:
         claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
         pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_title(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
-        seeding = {task.id for task in tasks if self._seeds(task)}
         requests = [self._request(task, content_hash(task.spec)) for task in tasks]
         receipts = await self._storage.publish_all(requests)
         failed = [task.id for task, receipt in zip(tasks, receipts, strict=True) if isinstance(receipt, Unavailable)]
@@ -89,10 +89,6 @@ class Completion:
         outcomes: dict[str, Outcome] = pages
         for task, receipt in zip(tasks, receipts, strict=True):
             if isinstance(receipt, Unavailable):
-                if not faulty and task.id in seeding:
-                    log.warning("seeding ends", task=task.id, reason=receipt.message)
-                    outcomes[task.id] = removal_errors[task.id] or []  # it may work without seeding
-                    continue
                 outcomes[task.id] = (
                     receipt if faulty else removal_errors[task.id] or self._postpone(task, receipt.message)
                 )
@@ -133,7 +129,7 @@ class Completion:
 
     def _seeds(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
-        return download is not None and download.seeding
+        return (download is not None and download.seeding) or will_seed(task, is_seeding=False)
 
     def _page_title(self, task: Task) -> str:
         """Return the title of the error page that the download seems to be; empty if it may be published."""
@@ -154,7 +150,12 @@ class Completion:
 
     def _is_ready(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
-        if download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec):
+        if (
+            download is not None
+            and download.total <= SMALL_FILE_BYTES
+            and is_one_file(task.spec)
+            and not self._seeds(task)
+        ):
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
@@ -184,7 +185,7 @@ class Completion:
             return []
         if is_latest:
             download = self._aria2.downloads.get(task.id)
-            return [attempt_completed(task, receipt, download.validator if download else "")]
+            return [attempt_completed(task, receipt, download)]
         log.info("completed by an earlier attempt", task=task.id, attempt=receipt.attempt, now=task.attempt)
         return [completed_earlier(task, receipt, self._replica.node_id)]
 

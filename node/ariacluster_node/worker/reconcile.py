@@ -12,6 +12,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
+from ariacluster.domain.option_changes import start_options
 from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.state.file_locations import short_hash
@@ -21,9 +22,10 @@ from ariacluster_node.storage.interface import Receipt, StagingFolder
 
 def content_hash(spec: TaskSpec) -> int:
     """Return a hash of the fields that decide which files the same links produce."""
+    options = start_options(spec.options)
     # A new link leads to the same file, but not to the same page.
     links = spec.urls if KEEP_PAGE in spec.options else ()
-    return short_hash((spec.checksum, sorted(spec.options.items()), *links)) + 1  # on the disk, 0 stands for no hash
+    return short_hash((spec.checksum, sorted(options.items()), *links)) + 1  # on the disk, 0 stands for no hash
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,7 +153,6 @@ def plan(
     held: Collection[str] = (),
     probes: Collection[str] = (),
     full: bool = False,
-    seed: bool = True,
     guard: TaskGuard = nullcontext,
 ) -> list[Action]:
     """Return the next actions for `node`.
@@ -161,8 +162,7 @@ def plan(
     assigned here. `transfers`: hand-offs from other nodes by task id.
 
     `held`: tasks that must not be added to aria2 now. `probes`: tasks that test whether a server is back. `full`: the
-    disk is full or the data cap is reached; complete downloads are still published. `seed`: completed torrents may
-    continue to upload.
+    disk is full or the data cap is reached; complete downloads are still published.
     """
     actions: list[Action] = []
     wanted: set[str] = set()
@@ -192,7 +192,7 @@ def plan(
                 actions.extend(_follow(task, download, probes))
     # These come first: a hand-off and aria2 must not write to the same folder.
     actions[:0] = [StopTransfer(task_id) for task_id in transfers if task_id not in fetching]
-    wanted |= {gid for gid, download in downloads.items() if seed and _may_seed(node, download, tasks.get(gid))}
+    wanted |= {gid for gid, download in downloads.items() if _should_seed(node, download, tasks.get(gid))}
     actions.extend(RemoveDownload(gid) for gid in downloads if gid not in wanted)
     for task_id in staged:
         with guard(task_id):
@@ -203,7 +203,11 @@ def plan(
 
 def corrected_order(downloads: Mapping[str, Download], tasks: Mapping[str, Task]) -> list[str]:
     """Return the GIDs of the waiting downloads in queue order if aria2 has one before a more urgent one; else nothing."""
-    waiting = [tasks[gid] for gid, download in downloads.items() if download.status == "waiting" and gid in tasks]
+    waiting = [
+        tasks[gid]
+        for gid, download in downloads.items()
+        if download.status == "waiting" and not download.seeding and gid in tasks
+    ]
     first: Task | None = None
     for task in reversed(waiting):
         if first and overtakes(first, task):
@@ -249,17 +253,18 @@ def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable
             yield ReportStarted(task, download.total)  # the server answers again, so tasks that wait for it can run
 
 
-def _may_seed(node: str, download: Download, task: Task | None) -> bool:
-    """Return whether a completed torrent keeps its staging folder and seeds for as long as its options say."""
-    return download.seeding and task is not None and task.state in DOWNLOADED and task.node == node
+def _should_seed(node: str, download: Download, task: Task | None) -> bool:
+    return download.seeding and task is not None and task.seeder == node
 
 
 def _check_folder(
     node: str, task_id: str, folder: StagingFolder, tasks: Mapping[str, Task]
 ) -> DeleteStaging | ReportCompleted | PublishFiles | None:
-    """Decide about the staging folder of a task that is not assigned here. Keep it while the task may resume here or
+    """Decide about the staging folder of a task that is not assigned here. Keep it while the task may resume or seed here, or
     another node may fetch the data. Complete files complete the task, whichever attempt downloaded them."""
     task = tasks.get(task_id)
+    if task and task.seeding and task.node == node:
+        return None
     if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
     if ended := _report_published(folder, task) or _publish_complete(folder, task):

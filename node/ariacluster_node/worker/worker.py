@@ -38,6 +38,7 @@ from ariacluster_node.worker.reconcile import (
     ReportFailed,
     StartTransfer,
 )
+from ariacluster_node.worker.seeder import Seeder
 from ariacluster_node.worker.usage_meter import UsageMeter
 
 log = structlog.get_logger()
@@ -73,6 +74,7 @@ class Worker:
         self._runner = runner
         self._credentials = credentials
         self._usage = usage
+        self._seeder = Seeder(context, credentials, usage)
         self._cap_problem = ""
         self._round_problem = ""
         """The unexpected error that ended the last round, if it belongs to no task."""
@@ -107,11 +109,15 @@ class Worker:
                 total=download.total,
                 speed=download.speed,
                 connections=download.connections,
-                active=download.status == "active",
+                active=download.status == "active" and not download.seeding,
+                seeding=download.seeding,
+                uploaded=self._seeder.uploaded(gid),
+                upload_speed=download.upload_speed,
+                seeders=download.seeders,
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),
             )
             for gid, download in self._aria2.downloads.items()
-            if self._aria2.attempts.get(gid) and not download.seeding
+            if self._aria2.attempts.get(gid)
         }
         for task_id, transfer in self._handoffs.states().items():
             progress[task_id] = Progress(
@@ -171,12 +177,15 @@ class Worker:
     @property
     def _is_idle(self) -> bool:
         has_tasks = self._aria2.downloads or self._replica.state.load_of(self._me.id)
-        return self._staging.is_scanned and not has_tasks and not self.problem
+        seeds = self._me.id in self._replica.state.seeders
+        return self._staging.is_scanned and not (has_tasks or seeds) and not self.problem
 
     async def _round(self) -> None:
         """Observe, plan, execute and report. Raises the first error that concerns the node or the cluster."""
         if not await self._observe():
             return
+        # Before the limits, because torrents that seed need slots in aria2.
+        seeding = await self._seeder.reconcile(self._cap_problem)
         state = self._replica.state
         # Before the plan, because that restarts the downloads that have lost their connections.
         await self._adjust_aria2(state)
@@ -185,13 +194,13 @@ class Worker:
         self._keep_only(tasks)
         # Before the plan, because that stops all downloads on a full disk, and then the one that filled it is unknown.
         if outgrown := self._fail_largest_unsized(tasks):
-            await self._propose(outgrown)
+            await self._propose(outgrown + seeding)
             self._wake()
             return
         # Before the plan is executed, because that removes and replaces the downloads that these commands describe.
         commands = failures + self._crash_commands(tasks) + await self._aria2.keep_documents(tasks)
         result = await self._execute(self._plan(tasks))
-        await self._report(commands + result.commands)
+        await self._report(commands + result.commands + seeding)
         # After the plan, because these two apply only to tasks whose downloads it has stopped.
         await self._measure_spares(state)
         await self._withdraw(misplaced)
@@ -258,7 +267,8 @@ class Worker:
     async def _adjust_aria2(self, state: ClusterState) -> None:
         """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
         me = self._replica.node_id
-        await self._aria2.set_limits(state.members.get(me), state.settings, self.speed_limit)
+        await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, self.speed_limit)
+        await self._aria2.change_options(state.tasks)
         await self._aria2.reorder(state.tasks)
         for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):
             log.info("download reconnects from the new address", task=gid)
@@ -321,7 +331,6 @@ class Worker:
             held=held,
             probes={one.probe for outages in self._replica.state.outages.values() for one in outages.values()},
             full=not self._health.writable or bool(self._cap_problem),
-            seed=not self._cap_problem,
             guard=self._errors.guard,
         )
         if faulty:

@@ -152,6 +152,9 @@ class FakeDownloadStorage:
         moved = self._moved.get(task_id)
         return moved is not None and all(self.published.get(path) == data for path, data in moved.items())
 
+    async def seed_folder(self, task_id: str) -> Path | None:
+        return self.root / task_id if self.staging.get(task_id) and await self.is_intact(task_id) else None
+
     async def _discard(self, task_id: str) -> None:
         self._forget(task_id)
         self._arriving.pop(task_id, None)

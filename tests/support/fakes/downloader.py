@@ -1,6 +1,6 @@
 """An in-memory downloader that the test controls."""
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
@@ -66,6 +66,11 @@ class FakeDownloader:
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
         return [await _refused(self._remove(gid)) for gid in gids]
+
+    async def change_options(self, gid: str, options: Mapping[str, str]) -> None:
+        self._check_up()
+        if job := self.jobs.get(gid):
+            self.jobs[gid] = msgspec.structs.replace(job, options={**job.options, **options})
 
     async def reorder(self, gids: Sequence[str]) -> None:
         self._check_up()

@@ -5,8 +5,10 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.aria2.command_line import global_options
+from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job, options_of, should_seed
 from ariacluster_node.aria2.interface import Aria2Limits
+from ariacluster_node.storage.interface import StagedFile
 
 ONE = ("http://a/x",)
 TWO = ("http://a/x", "https://a:8443/x", "http://b/x")
@@ -57,7 +59,7 @@ def test_seed_ratio_applies_unless_a_time_is_given() -> None:
     assert float(by_ratio["seed-time"]) > 1_000_000
     assert float(by_ratio["seed-time"]) * 60 < 2**31, "aria2 counts seconds in an int"
     both = options_of(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options={"seed-ratio": "1.5", "seed-time": "3"}))
-    assert both["seed-time"] == "3"
+    assert (both["seed-ratio"], both["seed-time"]) == ("0", by_ratio["seed-time"]), "the worker ends the seeding"
 
 
 @pytest.mark.parametrize(
@@ -69,21 +71,20 @@ def test_seed_ratio_applies_unless_a_time_is_given() -> None:
         ({"seed-time": "0.5"}, True),
         ({"seed-time": "10"}, True),
         ({"seed-ratio": "1.0"}, True),
-        ({"seed-ratio": "1.0", "select-file": "2"}, False),
+        ({"seed-ratio": "1.0", "select-file": "2"}, True),
     ],
 )
 def test_options_decide_whether_to_seed(options: dict[str, str], seeds: bool) -> None:
     assert should_seed(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)) is seeds
 
 
-def test_unselected_files_are_removed_by_default() -> None:
-    def removes(**options: str) -> object:
-        return options_of(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)).get(
-            "bt-remove-unselected-file"
-        )
+def test_unselected_files_are_removed_only_if_they_would_be_published() -> None:
+    def removes(*files: StagedFile) -> object:
+        document = DocumentFile(kind="torrent", data=b"", files=files)
+        job = Aria2Job(gid="a", urls=(), folder=Path("/f"), document=document, options={"select-file": "1"})
+        return options_of(job)["bt-remove-unselected-file"]
 
-    keep = {"select-file": "1", "bt-remove-unselected-file": "false"}
-    assert (removes(), removes(**{"select-file": "1"}), removes(**keep)) == (None, "true", "false")
+    assert (removes(), removes(StagedFile("a", "a"))) == ("true", "false")
 
 
 def test_limits_are_valid_for_aria2() -> None:

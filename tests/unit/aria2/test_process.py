@@ -546,7 +546,7 @@ async def test_empty_selection_is_an_error(
     )
 
 
-async def test_seeding_reaches_the_ratio(downloader: Aria2Downloader, path: str, folder: Path, tmp_path: Path) -> None:
+async def test_seeder_reports_its_upload(downloader: Aria2Downloader, path: str, folder: Path, tmp_path: Path) -> None:
     """The data is uploaded once, to a peer that arrives after the first seeder has left."""
     content = tmp_path / "content" / "payload"
     content.parent.mkdir()
@@ -567,4 +567,6 @@ async def test_seeding_reaches_the_ratio(downloader: Aria2Downloader, path: str,
         async with running(tmp_path / "data2", path) as leecher:
             await add(leecher, Job(gid=B, urls=(url,), folder=other))
             assert (await ended(leecher, B)).status == "complete"
-            assert (await ended(downloader, A)).status == "complete"
+            seed = (await downloader.poll())[A]
+            assert seed.seeding
+            assert seed.uploaded >= 300_000

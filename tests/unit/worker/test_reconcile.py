@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from ariacluster.domain.task import ASSIGNED, Failure, FailureKind, Result, Task, TaskSpec, TaskState
+from ariacluster.domain.task import ASSIGNED, Failure, FailureKind, Result, Seeding, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.storage.interface import Receipt, StagingFolder
 from ariacluster_node.worker.reconcile import (
@@ -266,7 +266,9 @@ SEEDING = Download(gid="t", status="active", seeding=True)
     [
         (RUNNING, BARE, [PublishFiles(RUNNING)]),
         (RUNNING, receipt(2), [ReportCompleted(RUNNING, WHOLE)]),
-        (row(TaskState.COMPLETED), receipt(2), []),
+        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.ACTIVE), receipt(2), []),
+        (msgspec.structs.replace(row(TaskState.COMPLETED), seeding=Seeding.PAUSED), receipt(2), [RemoveDownload("t")]),
+        (row(TaskState.COMPLETED), receipt(2), [RemoveDownload("t"), DeleteStaging("t")]),
         (row(TaskState.COMPLETED, node="b"), receipt(1), [RemoveDownload("t"), DeleteStaging("t")]),
         (None, receipt(2), [RemoveDownload("t"), DeleteStaging("t")]),
     ],

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.task import TaskSpec
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Assign, Cancel, Remove, SetFolder, Submit
 from ariacluster_node.worker import worker
@@ -25,7 +26,9 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> FakeSite:
     await site.commit(
         SetFolder(holder.me.id, receipt.folder, False), Submit(OLD, SPEC), Assign(OLD, 1, holder.me.id, "")
     )
-    await site.commit(attempt_completed(holder.task(OLD), receipt, VALIDATOR))
+    await site.commit(
+        attempt_completed(holder.task(OLD), receipt, Download(gid=OLD, status="complete", validator=VALIDATOR))
+    )
     node.origin_probe.otherwise = Probe(size=len(CONTENT), validator=VALIDATOR, name="file.bin")
     return site
 

@@ -1,0 +1,39 @@
+"""Decide whether a torrent seeds, and for how long (aria2 manual, `--seed-ratio` and `--seed-time`)."""
+
+import math
+from collections.abc import Mapping
+
+from ariacluster.domain.aria2_options import DECIMAL
+from ariacluster.domain.task import Task
+
+DEFAULT_RATIO = 1.0
+"""As in aria2, it also applies to a torrent that has only a `seed-time`."""
+
+MAX_INTERRUPTION_S = 3600
+"""Seeding ends if it can't continue for this long. That leaves time to update and restart a machine."""
+
+
+def wants_seeding(options: Mapping[str, str]) -> bool:
+    """Return whether a torrent with these options seeds. Unlike in aria2, it needs a ratio or a time for that."""
+    if "true" in (options.get("bt-metadata-only"), options.get("dry-run")):
+        return False
+    return ("seed-ratio" in options or "seed-time" in options) and _number(options, "seed-time", math.inf) > 0
+
+
+def will_seed(task: Task, is_seeding: bool) -> bool:
+    """Return whether the task seeds once its files are published. `is_seeding`: aria2 has begun to; otherwise the node needs
+    the task's torrent to start."""
+    return (is_seeding or task.torrent is not None) and wants_seeding(task.spec.options)
+
+
+def has_seeded_enough(options: Mapping[str, str], size: int, uploaded: int, seeded_s: float) -> bool:
+    """Return whether the ratio or the time is reached. `size` and `uploaded` in bytes. A ratio of 0 is never reached."""
+    ratio, minutes = _number(options, "seed-ratio", DEFAULT_RATIO), _number(options, "seed-time", math.inf)
+    return not wants_seeding(options) or seeded_s >= 60 * minutes or (ratio > 0 and uploaded >= ratio * size)
+
+
+def _number(options: Mapping[str, str], name: str, default: float) -> float:
+    try:
+        return float(DECIMAL.normalize(options[name]))
+    except (KeyError, ValueError):
+        return default

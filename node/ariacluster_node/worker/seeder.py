@@ -1,0 +1,155 @@
+"""Seed the torrents for which the state says so: add them to aria2 again, count their upload and time, and end them.
+
+The node checks ratio and time itself, because aria2 would start to count anew after each pause and restart.
+"""
+
+import asyncio
+import math
+from dataclasses import dataclass
+
+import structlog
+
+from ariacluster.domain import task_validation
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.option_changes import start_options
+from ariacluster.domain.seeding import MAX_INTERRUPTION_S, has_seeded_enough
+from ariacluster.domain.task import Task
+from ariacluster.messages import message, shorten, to_text
+from ariacluster_node.state.commands import Command, RecordSeeding, StopSeeding
+from ariacluster_node.state.credential_encryption import CredentialStore
+from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
+from ariacluster_node.system.credential_detection import redact_message
+from ariacluster_node.worker.aria2_state import PreparedTask
+from ariacluster_node.worker.context import WorkerContext
+from ariacluster_node.worker.usage_meter import UsageMeter
+
+log = structlog.get_logger()
+
+RECORD_UPLOAD_S, RECORD_TIME_S = 10.0, 600
+"""Seconds between log entries for torrents that upload, and for idle ones with a `seed-time`. A node that stops loses this much
+of its counts, so it seeds a little longer."""
+
+CHECK_INTERVAL_S = 60.0
+"""Seconds between checks of a torrent's files."""
+
+MAX_CHECKS = 16
+"""Torrents that are checked or started in one round, so that hundreds of them don't hold up the downloads."""
+
+
+@dataclass(slots=True)
+class _Seed:
+    """A task's counts, which are ahead of those in the state. Times are loop time, in seconds."""
+
+    task: Task
+    uploaded: int
+    seeded_s: float
+    uploaded_before: int = 0
+    """Bytes that aria2's own count lacks."""
+    seen_at: float | None = None
+    """None if it didn't run in the last round."""
+    checked_at: float = -math.inf
+    pause: float = 0.0
+    """Until the next start. It doubles unless the torrent runs until its next check, because it may crash aria2."""
+    error: str = "seeding.not_started"
+
+
+class Seeder:
+    """Runs in each round of the worker. The plan removes the downloads and staging folders of tasks that no longer seed."""
+
+    def __init__(self, context: WorkerContext, credentials: CredentialStore, usage: UsageMeter) -> None:
+        self._replica = context.replica
+        self._aria2 = context.aria2
+        self._storage = context.storage
+        self._errors = context.errors
+        self._credentials = credentials
+        self._usage = usage
+        self._seeds: dict[str, _Seed] = {}
+        self._recorded_at = -math.inf
+        self._checks_left = 0
+
+    def uploaded(self, task_id: str) -> int:
+        """Return the bytes that a download of aria2 has uploaded, including those before a restart."""
+        seed = self._seeds.get(task_id)
+        return seed.uploaded if seed else self._aria2.downloads[task_id].uploaded
+
+    async def reconcile(self, cap_problem: str) -> list[Command]:
+        """Return the commands that record and end seeding. `cap_problem`: set if the data cap is reached."""
+        state, now = self._replica.state, asyncio.get_running_loop().time()
+        wanted = {task_id: state.tasks[task_id] for task_id in state.seeders.get(self._replica.node_id, ())}
+        commands: list[Command] = []
+        for task_id, seed in list(self._seeds.items()):
+            if task_id not in wanted or wanted[task_id].attempt != seed.task.attempt:
+                self._count(self._seeds.pop(task_id), now)
+                commands += [_record(seed)] if task_id in state.tasks else []
+        if is_record_due := now - self._recorded_at >= RECORD_UPLOAD_S:
+            self._recorded_at = now
+        self._checks_left = MAX_CHECKS
+        for task in wanted.values():
+            seed = self._seeds.setdefault(task.id, _Seed(task, task.uploaded, task.seeded_s))
+            with self._errors.guard(task.id, "seed"):
+                self._count(seed, now)
+                if (reason := cap_problem or await self._continue(seed, task, now)) is not None:
+                    log.info("seeding ends", task=task.id, uploaded=seed.uploaded, reason=to_text(reason))
+                    commands += [_record(seed), StopSeeding(task.id, task.attempt, _ended_early(reason))]
+                elif is_record_due and _is_worth_recording(seed):
+                    commands.append(_record(seed))
+        return commands
+
+    def _count(self, seed: _Seed, now: float) -> None:
+        download, seen_at = self._aria2.downloads.get(seed.task.id), seed.seen_at
+        seed.seen_at = now if download and download.seeding and download.status == "active" else None
+        if download:
+            seed.uploaded = max(seed.uploaded, seed.uploaded_before + download.uploaded)
+            seed.error = download.error_message or seed.error
+        if seen_at is not None and seed.seen_at is not None:
+            seed.seeded_s += now - seen_at
+
+    async def _continue(self, seed: _Seed, task: Task, now: float) -> str | None:
+        """Keep the torrent running. Return why it can't, or an empty string if it has seeded enough."""
+        old, new, seed.task = seed.task.spec.options, task.spec.options, task
+        if task.result is None or has_seeded_enough(new, task.result.total_bytes, seed.uploaded, seed.seeded_s):
+            return ""
+        if old is not new and task.torrent and start_options(old) != start_options(new):
+            await self._aria2.remove_all([task.id])
+            seed.pause = 0.0
+        is_added = task.id in self._aria2.downloads
+        if now - seed.checked_at < (CHECK_INTERVAL_S if is_added else seed.pause) or not self._checks_left:
+            return None
+        self._checks_left -= 1
+        seed.checked_at, seed.pause = now, 0.0 if is_added else max(1.0, 2 * seed.pause)
+        if seed.pause > MAX_INTERRUPTION_S:  # it is the sum of all earlier pauses
+            return seed.error
+        try:
+            if (folder := await self._storage.seed_folder(task.id)) is None:
+                return "seeding.no_files"
+            if not is_added:
+                if task.torrent is None:
+                    return "seeding.not_started"
+                await self._start(seed, PreparedTask(task, folder))
+        except AriaClusterError as error:
+            log.warning("seeding interrupted", task=task.id, reason=error.detail)
+            seed.error = error.message
+        return None
+
+    async def _start(self, seed: _Seed, prepared: PreparedTask) -> None:
+        task = prepared.task
+        task_validation.check_before_download(task.id, self._credentials.decrypt(task.spec))
+        seed.uploaded_before = seed.uploaded
+        self._usage.start(task, resumes=True)
+        [refusal] = await self._aria2.add_all([prepared])
+        if refusal:
+            raise refusal
+
+
+def _is_worth_recording(seed: _Seed) -> bool:
+    task = seed.task
+    is_timed = "seed-time" in task.spec.options
+    return seed.uploaded > task.uploaded or (is_timed and seed.seeded_s - task.seeded_s >= RECORD_TIME_S)
+
+
+def _record(seed: _Seed) -> RecordSeeding:
+    return RecordSeeding(seed.task.id, seed.task.attempt, seed.uploaded, int(seed.seeded_s))
+
+
+def _ended_early(reason: str) -> str:
+    return reason and message("seeding.ended", reason=shorten(redact_message(reason), MAX_MESSAGE_CHARS))
