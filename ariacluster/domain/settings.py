@@ -10,7 +10,7 @@ from typing import Annotated, Literal, NamedTuple, get_origin, get_type_hints
 
 import msgspec
 
-from ariacluster.domain.member import Member
+from ariacluster.domain.member import DEFAULT_SLOTS, Member
 
 MIN_FREE = 1_000_000_000
 """Default for the bytes that stay free on every disk: a node must be able to write its log."""
@@ -141,10 +141,14 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def slots_of(self, member: Member) -> int:
         """Return how many tasks the member runs at a time: its own limit if users set one, else the cluster's, else its
-        configuration."""
-        if member.witness or (member.limits.slots is None and self.slots is None):
+        configuration. The default grows to `max_downloads`, so that this number is reached whichever nodes are online."""
+        if member.witness:
             return member.slots
-        return self.slots if member.limits.slots is None else member.limits.slots  # type: ignore[return-value]
+        if (chosen := self.slots if member.limits.slots is None else member.limits.slots) is not None:
+            return chosen
+        return (
+            min(self.max_downloads, MAX_SLOTS) if member.slots == DEFAULT_SLOTS < self.max_downloads else member.slots
+        )
 
     def changed_fields(self, before: "ClusterSettings") -> list[str]:
         """Return the names of the fields that differ."""

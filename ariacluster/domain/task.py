@@ -305,11 +305,14 @@ class Seeding(IntEnum):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The progress of a download when it was last stopped. `completed` in bytes. `pieces`: aria2's bitfield, empty if unknown."""
+    """The last recorded progress of a download. `completed` in bytes. `pieces`: aria2's bitfield, empty if unknown."""
 
     completed: int
     pieces: bytes = b""
 
+
+MAX_BITFIELD_BYTES = 4096
+"""Limit of `Checkpoint.pieces`: enough for a file of 32 GiB, and for nearly all torrents."""
 
 MAX_FILES = 100
 """Files listed in a result: a command must stay below 32 KB, and a torrent may have thousands."""
@@ -402,6 +405,12 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     def holder(self) -> str | None:
         """The node from which the assigned node must fetch the partial data first, if any."""
         return self.data_node if self.state in ASSIGNED and self.data_node != self.node else None
+
+    @property
+    def progress_node(self) -> str | None:
+        """The node whose bytes count as the progress of the download, if any. A task that has failed or was canceled shows
+        how far it got, even if its data is deleted."""
+        return None if self.result else self.data_node or (self.node if self.state in FINAL else None)
 
     def copy_in(self, folder: str) -> Copy | None:
         return next((copy for copy in self.copies if copy.folder == folder), None)

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings, Strategy
 from ariacluster.domain.task import (
+    Checkpoint,
     Copy,
     CopyJob,
     CopyState,
@@ -55,6 +56,7 @@ from ariacluster_node.state.commands import (
     ReportCopy,
     Resume,
     Retry,
+    SetCheckpoint,
     SetFileInfo,
     SetFolder,
     SetNodeLimits,
@@ -188,7 +190,20 @@ class Intent(NamedTuple):
 
 
 VERBS = 60 * ("next",) + (
-    *("submit", "measure", "assign", "move", "move", "took", "start", "complete", "fail", "throttle", "release"),
+    *(
+        "submit",
+        "measure",
+        "assign",
+        "move",
+        "move",
+        "took",
+        "start",
+        "checkpoint",
+        "complete",
+        "fail",
+        "throttle",
+        "release",
+    ),
     *(
         "complete-earlier",
         "pause",
@@ -210,7 +225,18 @@ NEXT: dict[TaskState | None, tuple[str, ...]] = {
     None: ("submit",),
     TaskState.PENDING: ("assign", "assign", "edit", "reorder"),
     TaskState.QUEUED: ("start", "start", "took", "move"),
-    TaskState.DOWNLOADING: ("fail", "throttle", "release", "withdraw", "move", "move", "complete", "complete", "edit"),
+    TaskState.DOWNLOADING: (
+        "checkpoint",
+        "fail",
+        "throttle",
+        "release",
+        "withdraw",
+        "move",
+        "move",
+        "complete",
+        "complete",
+        "edit",
+    ),
     TaskState.DELIVERING: ("want", "want", "arrive", "arrive", "arrive", "report", "lose", "redirect", "cancel"),
     TaskState.PAUSED: ("resume",),
     TaskState.FAILED: ("retry", "relink"),
@@ -334,6 +360,8 @@ def command(intent: Intent, state: ClusterState) -> Command:
             if action == "assign":
                 return Assign(task, attempt + 1, node, "because", connections, intent.fetch)
             return Move(task, attempt + 1, node, "better there", connections, intent.fetch, intent.only)
+        case "checkpoint":
+            return SetCheckpoint(task, (row and not intent.offset and row.node) or intent.node, Checkpoint(intent.size))
         case "took":
             return HandoffDone(task, attempt)
         case "start":

@@ -359,6 +359,8 @@ for action in paths.TASK_ACTIONS:
 @needs("downloads")
 async def run_action(request: web.Request) -> web.Response:
     services = await write_services(request, fall_back=True)
+    if request.match_info["action"] in ("pause", "cancel"):
+        await services.heartbeats.refresh()  # the response comes before the checkpoint of the task's node
     return json_response(await services.task_actions.run_action(request.match_info["action"], request.match_info["id"]))
 
 

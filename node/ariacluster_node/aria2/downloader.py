@@ -184,7 +184,7 @@ class Aria2Downloader:
         session = session or Session(self._network, self._clock, job.links, job.headers, job.options, job.local_servers)
         self._known_gids.add(job.gid)
         throttles = (Throttle(lambda: running.speed_limit), self._throttle)
-        gateway = GatewayDownload(session, job.folder, self._notify, throttles)
+        gateway = GatewayDownload(session, job.folder, self._notify, throttles, counts_tries=job.counts_tries)
         running: _Running = _Running(job, gateway, speed_option(job, "max-download-limit"))
         self._running[job.gid] = running
         return running

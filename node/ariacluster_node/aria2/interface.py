@@ -27,6 +27,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     total: int = 0
     completed: int = 0
+    pieces: str = ""
+    """See `Detail`."""
     speed: int = 0
     upload_speed: int = 0
     connections: int = 0
@@ -68,6 +70,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The torrent or Metalink that `urls` have led to in an earlier attempt."""
     seed_only: bool = False
     """The selected files of its torrent are complete and published, so aria2 must not write to them."""
+    counts_tries: bool = False
+    """See `GatewayDownload`."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 

@@ -18,6 +18,7 @@ KEYS = [
     "status",
     "totalLength",
     "completedLength",
+    "bitfield",
     "downloadSpeed",
     "uploadSpeed",
     "uploadLength",
@@ -42,6 +43,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     status: str
     total_length: int = 0
     completed_length: int = 0
+    bitfield: str = ""
     download_speed: int = 0
     upload_speed: int = 0
     upload_length: int = 0
@@ -100,6 +102,7 @@ def fold(root: str, family: Iterable[Entry]) -> Download:
         status=status,
         total=sum(entry.total_length for entry in payload),
         completed=sum(entry.completed_length for entry in payload),
+        pieces=payload[0].bitfield if len(payload) == 1 else "",
         speed=sum(entry.download_speed for entry in payload),
         upload_speed=sum(entry.upload_speed for entry in payload),
         uploaded=sum(entry.upload_length for entry in payload),

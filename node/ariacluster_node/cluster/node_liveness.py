@@ -13,6 +13,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import Task
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.raft.interface import ConsensusStatus
@@ -20,12 +21,9 @@ from ariacluster_node.state.commands import Command, MarkLost, RecordLeader, Unr
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import until_next
-from ariacluster_node.system.status_report import NodeView, Progress, StatusReport
+from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView, Progress, StatusReport
 
 log = structlog.get_logger()
-
-OFFLINE_AFTER_S = 5.0
-"""Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
 
 WATCH_S = 15.0
 """Seconds for which the leader keeps sending reports after they were last needed."""
@@ -119,6 +117,21 @@ class NodeStatuses:
         if progress is None or node is None or not progress.speed or node not in self._replica.state.members:
             return progress
         return progress if self.view(node).online else msgspec.structs.replace(progress, speed=0, connections=0)
+
+    def last_progress(self, task: Task) -> Progress | None:
+        """Return the progress to show for a task in any state: that of its running attempt, or else the last known one."""
+        current = self.progress(task.node, task.id) if task.assigned_to or task.result else None
+        if current is not None and current.attempt != task.attempt:
+            current = None
+        # aria2 reports 0 bytes for a resumed download until the server has answered, and a hand-off counts from 0.
+        if (node := task.progress_node) is None or (current and current.completed and current.connections):
+            return current
+        known = [one for one in (current, self.progress(node, task.id)) if one]
+        completed = max([task.checkpoint.completed if task.checkpoint else 0, *(one.completed for one in known)])
+        if not completed:
+            return current
+        total = max((one.total for one in known), default=0)
+        return msgspec.structs.replace(current or Progress(attempt=task.attempt), completed=completed, total=total)
 
     def keep_watching(self) -> None:
         """Keep the leader sending the other nodes' reports for a while."""

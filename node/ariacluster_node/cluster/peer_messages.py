@@ -42,10 +42,11 @@ class ReceivedReport(msgspec.Struct, frozen=True, array_like=True):
 
 class Overview(msgspec.Struct, frozen=True, array_like=True):
     """Latest reports of all other nodes, sent by the leader on request. `speed_share`: the node's part of the cluster's speed
-    limit in bytes/s; 0: none."""
+    limit in bytes/s; 0: none. `upload_share`: the same for uploads."""
 
     nodes: tuple[ReceivedReport, ...]
     speed_share: int = 0
+    upload_share: int = 0
 
 
 class Location(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from ariacluster_node.cluster.home_networks import HomeNetworks
 from ariacluster_node.cluster.membership import LocalNode
 from ariacluster_node.cluster.merge_and_recovery import ClusterMerge
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.cluster.node_liveness import OFFLINE_AFTER_S, NodeStatuses
+from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.cluster.voter_selection import (
     REPLACE_S,
     STABLE_S,
@@ -42,7 +42,7 @@ from ariacluster_node.state.history import MAX_NAME_CHARS
 from ariacluster_node.state.origin_servers import hold_reason
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
-from ariacluster_node.system.status_report import NodeView
+from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView
 
 UNFINISHED = (TaskState.PENDING, *sorted(ASSIGNED), TaskState.DELIVERING)
 """States of tasks that continue by themselves. A drained node doesn't wait for paused and failed ones."""
@@ -184,7 +184,8 @@ class ClusterStatus:
         online = [node for node in nodes if node.status != "offline"]
         problems = [*self._cluster_problems(), *self._node_problems(online), *self._copy_problems(), *self._holds()]
         slots = sum(node.total_slots for node in online)
-        used = sum(min(node.used_slots, node.total_slots) for node in online)
+        slots = min(slots, self._replica.state.settings.max_downloads or slots)
+        used = min(slots, sum(min(node.used_slots, node.total_slots) for node in online))
         minute = week_minute(self._clock.now(), state.settings.time_zone)
         return StatusResource(
             node=NamedId(self._local_node.member.id, self._local_node.member.name),

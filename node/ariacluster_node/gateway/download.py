@@ -64,10 +64,19 @@ Handler = Callable[[str, ByteRange], Awaitable[Reply]]
 
 
 class GatewayDownload:
-    """One attempt of a download. Its addresses work until `Gateway.close`. `on_change` is called when there is news."""
+    """One attempt of a download. Its addresses work until `Gateway.close`. `on_change` is called when there is news.
+
+    `counts_tries`: the cluster repeats failed requests itself, so aria2's retries reach no server until bytes have arrived.
+    """
 
     def __init__(
-        self, session: Session, folder: Path, on_change: Callable[[], None], throttles: Sequence[Throttle] = ()
+        self,
+        session: Session,
+        folder: Path,
+        on_change: Callable[[], None],
+        throttles: Sequence[Throttle] = (),
+        *,
+        counts_tries: bool = False,
     ) -> None:
         self.token = secrets.token_hex(16)
         self.session = session
@@ -86,6 +95,7 @@ class GatewayDownload:
         self._last_error: GatewayError | None = None
         """The last error of any address. Web seeds and trackers have no `Mirror`, and a success clears a mirror's error."""
         self._on_change = on_change
+        self._allows_retries = not counts_tries
         self._links: list[tuple[str, Handler]] = []
         self._shared: dict[str, str] = {}
         self._delays: dict[str, tuple[float, GatewayError]] = {}
@@ -155,12 +165,15 @@ class GatewayDownload:
             raise
 
     async def _send_file(self, file: RemoteFile, mirror: Mirror, _link: str, wanted: ByteRange) -> Reply:
+        if mirror.error and not self._allows_retries:
+            raise mirror.error.with_traceback(None)
         response = await file.open(mirror, wanted)
 
         async def blocks() -> AsyncIterator[bytes]:
             try:
                 with self.steering.stream(file.name, wanted.start) as stream:
                     async for block in self._within_limits(response):
+                        self._allows_retries = True
                         yield block
                         await self.steering.pace(stream, len(block))
             except GatewayError as error:

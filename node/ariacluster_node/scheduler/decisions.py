@@ -8,6 +8,7 @@ import math
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
+from heapq import nlargest
 from itertools import accumulate, islice, takewhile
 
 import msgspec
@@ -26,14 +27,16 @@ from ariacluster_node.scheduler.placement import (
     candidate,
     choose,
     estimated_size,
+    hold_for,
     penalties,
     stays_on,
 )
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Assign, Command, Move, Release, StopSeeding, UseSpare
 from ariacluster_node.state.origin_servers import Access, allowed_connections, origins_of, wanted_connections
-from ariacluster_node.state.queue import Origins, PendingQueue, overtakes
-from ariacluster_node.system.status_report import NodeView, StatusReport
+from ariacluster_node.state.queue import Origins, PendingQueue, overtakes, queue_key, requirements_of
+from ariacluster_node.state.retry import counts_tries
+from ariacluster_node.system.status_report import OFFLINE_AFTER_S, NodeView, StatusReport
 
 MAX_COMMANDS = 64
 """Commands per decision. Each has about 200 bytes, so a proposal stays well below 32 KB."""
@@ -130,6 +133,7 @@ class _Decision:
         self._opened: dict[str, int] = {}
         self._probed: set[tuple[str, str]] = set()
         self._assignments = state.assignments
+        self._downloads_left = state.downloads_left(self._views)  # a standalone node counts only its own
         self._lengths: dict[str, _Lengths] = {}
 
     def commands(self) -> list[Command]:
@@ -139,6 +143,7 @@ class _Decision:
             self._end_seeding(),
             self._use_spares(),
             self._unblock(),
+            self._keep_limit(),
             self._evacuate(),
             self.assign(self._state.queue),
             self._overtake(),
@@ -214,17 +219,35 @@ class _Decision:
 
     def _unblock(self) -> Iterator[Command]:
         """Release tasks that nodes have not started and cannot start yet, so that others can use the slots."""
-        held = {origin for origin, hold in self._state.holds.items() if hold.until > self._now + LONG_HOLD_MS}
+        later = self._now + LONG_HOLD_MS
+        held = any(hold.until > later for hold in self._state.holds.values())
         for c in self._nodes.values() if held or self._state.outages else ():
             for task in self._state.idle_at(c.id) if c.view.online else ():
                 with self._guard(task.id):
                     outage = self._state.outage_of(c.id, origins_of(task.spec))
-                    if outage is not None and outage.until > self._now + LONG_HOLD_MS:
+                    if outage is not None and outage.until > later and not counts_tries(task):
                         reason = message("released.unreachable", node=c.view.member.name, servers=origins_of(task.spec))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
-                    elif origins := held.intersection(origins_of(task.spec)):
+                    elif origins := [o for o in origins_of(task.spec) if hold_for(self._state, task, o, later)]:
                         reason = message("released.throttled", server=min(origins))
                         yield Release(task.id, task.attempt, reason, only_if_idle=True)
+
+    def _keep_limit(self) -> Iterator[Command]:
+        """Take back unstarted tasks that exceed `max_downloads`, or that use it up on a node that hangs. Running downloads
+        continue when the limit is lowered, as in aria2."""
+        if self._downloads_left > 0:
+            return
+        for node, view in self._views.items():
+            # A new leader sees all nodes as offline until they have reported.
+            if not view.online and (silent := view.silent_for or 0.0) >= OFFLINE_AFTER_S:
+                reason = message("released.silent", node=view.member.name, seconds=round(silent))
+                yield from (
+                    Release(one.id, one.attempt, reason, only_if_idle=True) for one in self._state.idle_at(node)
+                )
+        idle = (task for node, view in self._views.items() if view.online for task in self._state.idle_at(node))
+        reason = message("waiting.max_downloads", n=self._state.settings.max_downloads)
+        for task in nlargest(int(-self._downloads_left), idle, key=queue_key):
+            yield Release(task.id, task.attempt, reason, only_if_idle=True)
 
     def _evacuate(self) -> Iterator[Command]:
         """Move tasks with their partial data from nodes that are draining, failing or running out of disk space."""
@@ -286,7 +309,9 @@ class _Decision:
         """Assign tasks beyond the prefetch limit to nodes where tasks of lower priority wait. Those stay: aria2 may start
         them at any moment, and their links may work only once."""
         last_idle = (task for node in self._nodes if (task := next(self._state.idle_at(node), None)))
-        if not any(self._state.queue.has_above(task.spec.priority) for task in last_idle):
+        if self._state.settings.max_downloads > 0 or not any(
+            self._state.queue.has_above(task.spec.priority) for task in last_idle
+        ):
             return
         walk = self._state.queue.walk(self._now)
         for place in islice(walk, MAX_LOOKAHEAD):
@@ -308,7 +333,7 @@ class _Decision:
         return not c.unavailable_reason and overtaken > 0 and c.load - overtaken < limit
 
     def assign(self, queue: PendingQueue) -> Iterator[Command]:
-        if not any(c.is_available for c in self._nodes.values()):
+        if not self._has_room():
             return
         walk = queue.walk(self._now)
         for place in walk:
@@ -329,10 +354,14 @@ class _Decision:
                         walk.skip_line()
                     continue
                 yield self._assignment(task, place.origins, choice, connections)
-            if not any(c.is_available for c in self._nodes.values()):
+            if not self._has_room():
                 return
 
+    def _has_room(self) -> bool:
+        return self._downloads_left > 0 and any(c.is_available for c in self._nodes.values())
+
     def _assignment(self, task: Task, origins: Origins, choice: Choice, connections: int) -> Assign:
+        self._downloads_left -= 1
         self._record(choice.node, task)
         for origin in origins:
             self._opened[origin] = self._opened.get(origin, 0) + (connections or wanted_connections(task.spec))
@@ -343,6 +372,10 @@ class _Decision:
         """Return the best node that can reach the task's servers; if none is known to, one that may test it."""
         if not self._state.outages:
             return choose(task, nodes, self._strategy)
+        if counts_tries(task):
+            # It doesn't wait for the end of an outage, but spends its tries where they have the best chance.
+            hopeful = {c.id for c in self._nodes.values() if self._is_worth_a_try(task, origins, c)}
+            return choose(task, [c for c in nodes if c.id in hopeful or not hopeful], self._strategy)
         if (home := self._nodes.get(task.data_node or "")) and stays_on(self._state, task, home, self._now):
             nodes = [c for c in nodes if c.id == home.id]
         access = {c.id: self._access(c.id, origins) for c in nodes}
@@ -352,6 +385,12 @@ class _Decision:
         if choice is None and (choice := choose(task, probes, self._strategy)):
             self._probed.update((choice.node, origin) for origin in origins)
         return choice
+
+    def _is_worth_a_try(self, task: Task, origins: Origins, c: Candidate) -> bool:
+        if c.unavailable_reason or not (c.matches(requirements_of(task)) and c.has_space_for(task)):
+            return False
+        outage = self._state.outage_of(c.id, origins)
+        return outage is None or (outage.until <= self._now and all(one.node != c.id for one in task.failures))
 
     def _access(self, node: str, origins: Origins) -> Access:
         """Return the node's access to the origins, including probes assigned in this decision."""
@@ -367,7 +406,7 @@ class _Decision:
 
     def _connections(self, task: Task, origins: Origins) -> int | None:
         """Return `allowed_connections`, or None while an origin is on hold."""
-        if any((hold := self._state.holds.get(origin)) and hold.until > self._now for origin in origins):
+        if any(hold_for(self._state, task, origin, self._now) for origin in origins):
             return None
         return allowed_connections(
             task.spec, self._state.settings, lambda o: self._connections_to(o) + self._opened.get(o, 0)

@@ -12,9 +12,9 @@ from ariacluster.domain.task import FailureKind, Task
 from ariacluster.messages import message
 from ariacluster.units import format_size, format_wait
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.origin_servers import Access, hold_reason, origins_of, with_cause
+from ariacluster_node.state.origin_servers import Access, Hold, hold_reason, origins_of, with_cause
 from ariacluster_node.state.queue import Requirements, requirements_of
-from ariacluster_node.state.retry import SERVER_PROBLEMS
+from ariacluster_node.state.retry import SERVER_PROBLEMS, counts_tries
 from ariacluster_node.system.status_report import NodeView
 
 PREFETCH_TASKS = 2
@@ -168,7 +168,9 @@ def candidate(
     unavailable = unavailable_reason(view, settings)
     slots = settings.slots_of(view.member)
     open_slots = open_bytes = 0
-    if report and not unavailable:
+    if settings.max_downloads > 0 and not unavailable:
+        open_slots = max(0, slots - load)  # a prefetched task would count towards the limit without running
+    elif report and not unavailable:
         open_slots = max(0, slots + PREFETCH_TASKS + _completions_within(view, PREFETCH_S) - load)
         if load < slots + MAX_PREFETCH_TASKS:
             open_bytes = max(0, int(max(report.peak_speed, DEFAULT_SPEED) * PREFETCH_S) - unwritten)
@@ -293,6 +295,13 @@ def stays_on(state: ClusterState, task: Task, node: Candidate, now: int) -> bool
     return is_new and state.access_of(node.id, origins, now) is not Access.FREE
 
 
+def hold_for(state: ClusterState, task: Task, origin: str, at: int) -> Hold | None:
+    """Return the hold that keeps the task from the origin at this time. A task that counts its tries waits only if the server
+    has asked for it: its client needs the error to try another source."""
+    hold = state.holds.get(origin)
+    return hold if hold and hold.until > at and (hold.is_requested or not counts_tries(task)) else None
+
+
 def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], now: int) -> str:
     """Return why a pending task has no node yet."""
     if task.not_before > now:
@@ -319,6 +328,8 @@ def explain(state: ClusterState, task: Task, candidates: Sequence[Candidate], no
     with_room = [c for c in suitable if c.accepts(task)]
     if held := origin_wait_reason(state, task, {c.id for c in with_room or suitable}, now):
         return held
+    if state.downloads_left() <= 0:
+        return message("waiting.max_downloads", n=state.settings.max_downloads)
     if not with_room:
         return "waiting.busy"
     if offline := [c.view.member for c in candidates if c.id == task.data_node and not c.view.online]:
@@ -340,7 +351,7 @@ def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], 
     if unreachable := _unreachable_reason(state, task, nodes, now):
         return unreachable
     for origin in origins_of(task.spec):
-        if (hold := state.holds.get(origin)) and hold.until > now:
+        if hold := hold_for(state, task, origin, now):
             return hold_reason(origin, hold, now)
         limit = state.settings.limit_of(origin)
         if limit and state.connections_to(origin) >= limit:
@@ -350,7 +361,7 @@ def origin_wait_reason(state: ClusterState, task: Task, nodes: Collection[str], 
 
 def _unreachable_reason(state: ClusterState, task: Task, nodes: Collection[str], now: int) -> str:
     """Return a sentence if none of the nodes can reach the task's servers, with the time of the next attempt."""
-    if not state.outages:
+    if not state.outages or counts_tries(task):
         return ""
     origins = origins_of(task.spec)
     if any(state.access_of(node, origins, now) is not Access.NONE for node in nodes):

@@ -1,4 +1,4 @@
-"""Divide the cluster's speed limit among the nodes."""
+"""Divide the cluster's speed limits among the nodes."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -8,6 +8,7 @@ from ariacluster.time_zones import week_minute
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.status_report import StatusReport
 
 SHARE_VALID_S = 5.0
 """Seconds for which a share applies. Then the node takes an equal one, with which all nodes together keep the limit."""
@@ -23,11 +24,11 @@ HEADROOM = 1.25
 
 
 class Use(NamedTuple):
-    """How much a node downloads, and its share of the limit so far (bytes/s)."""
+    """How much a node transfers, and its share of the limit so far (bytes/s)."""
 
     speed: int
     share: int
-    is_downloading: bool
+    is_active: bool
 
 
 def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
@@ -43,7 +44,7 @@ def divide(limit: int, nodes: Mapping[str, Use]) -> dict[str, int]:
 
     def wanted(node: str) -> float:
         use = nodes[node]
-        if not use.is_downloading:
+        if not use.is_active:
             return 0.0
         return float("inf") if use.speed >= FULL_USE * use.share else use.speed * HEADROOM
 
@@ -92,6 +93,10 @@ class SpeedShares:
         settings = self._replica.state.settings
         return current_limit(settings, week_minute(self._clock.now(), settings.time_zone))
 
+    def _use(self, report: StatusReport, share: int) -> Use:
+        is_active = any(progress.active for progress in (*report.tasks.values(), *report.copies.values()))
+        return Use(report.download_speed, share, is_active)
+
     def _equal_share(self, limit: int) -> int:
         workers = sum(not member.witness for member in self._replica.state.members.values())
         return max(1, limit // max(1, workers))
@@ -101,12 +106,18 @@ class SpeedShares:
         views = [view for view in self._node_status.views() if not view.member.witness]
         silent = sum(not view.online and not view.member.lost_since for view in views)
         uses = {
-            view.member.id: Use(
-                view.report.download_speed,
-                self._shares.get(view.member.id, 0),
-                any(progress.active for progress in (*view.report.tasks.values(), *view.report.copies.values())),
-            )
+            view.member.id: self._use(view.report, self.share_of(view.member.id))
             for view in views
             if view.online and view.report
         }
         self._shares = divide(max(len(uses), limit - silent * self._equal_share(limit)), uses)
+
+
+class UploadShares(SpeedShares):
+    """The same for the uploads of torrents."""
+
+    def _limit(self) -> int:
+        return max(0, self._replica.state.settings.upload_limit)
+
+    def _use(self, report: StatusReport, share: int) -> Use:
+        return Use(report.upload_speed, share, report.upload_speed > 0)

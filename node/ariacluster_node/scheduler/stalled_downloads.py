@@ -46,9 +46,13 @@ class StallTracker:
         timeout = state.settings.stall_timeout
         stalled = {ref: seconds for ref in running if (seconds := self.stalled_for(ref, now)) >= timeout}
         member = state.members.get(node)
-        if not stalled or member is None or len(running) < state.settings.slots_of(member):
+        if not stalled or member is None:
             return []
-        longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[: _count_waiting(state, member)]
+        waiting = _count_waiting(state, member) if len(running) >= state.settings.slots_of(member) else 0
+        waiting = waiting or int(
+            state.downloads_left() <= 0 and any(_has_pending(state, one) for one in state.members.values())
+        )
+        longest = sorted(stalled, key=lambda ref: (-stalled[ref], ref))[:waiting]
         return [
             Withdraw(
                 ref.task_id, ref.attempt, stall_reason(stalled[ref], running[ref].connections), round(timeout * 1000)
@@ -60,6 +64,8 @@ class StallTracker:
 def _count_waiting(state: ClusterState, member: Member) -> int:
     """Return how many tasks wait for a slot of this node. Unassigned tasks count as one, so that slots are released
     one at a time."""
-    return state.idle_count(member.id) or int(
-        any(member.may_run(group.node, group.tags) for group in state.queue.groups)
-    )
+    return state.idle_count(member.id) or int(_has_pending(state, member))
+
+
+def _has_pending(state: ClusterState, member: Member) -> bool:
+    return any(member.may_run(group.node, group.tags) for group in state.queue.groups)

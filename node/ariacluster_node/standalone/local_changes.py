@@ -35,6 +35,7 @@ from ariacluster_node.state.commands import (
     ReportCopy,
     Resume,
     Retry,
+    SetCheckpoint,
     SetFileInfo,
     SetQueuePosition,
     Start,
@@ -58,7 +59,7 @@ RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
-    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding
+    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding | SetCheckpoint
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
@@ -247,6 +248,8 @@ def _local_commands(change: LocalChange, own: Task, known: Task, me: str) -> Ite
     if result:
         original = next((copy for copy in own.copies if copy.original), None)
         yield CompleteEarlier(own.id, own.attempt, me, result, original, files_hash(own.spec))
+    if own.checkpoint and own.checkpoint != change.base.checkpoint:
+        yield SetCheckpoint(own.id, me, own.checkpoint, own.size)
     if wanted is PAUSED:
         yield Pause(own.id)
     elif wanted is CANCELED:

@@ -16,7 +16,7 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.retry import LOCAL_SERVER, WHOLE_PAGE
+from ariacluster_node.state.retry import LOCAL_SERVER, WHOLE_PAGE, max_attempts
 from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
 
@@ -63,7 +63,7 @@ def task_resource(
         connections=progress.connections if progress is not None and live else 0,
         error_message=to_text(task.reason) if task.state is TaskState.FAILED else None,
         attempt=task.attempt,
-        max_attempts=task.spec.max_attempts or settings.max_attempts,
+        max_attempts=max_attempts(task, settings),
         reason=to_text(reason),
         reason_code=_code(reason),
         failures=[_attempt(failure, names) for failure in task.failures],

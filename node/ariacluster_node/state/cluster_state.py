@@ -5,7 +5,8 @@ Tasks are frozen, so the versions before and after a change can be passed around
 """
 
 import heapq
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -149,6 +150,12 @@ class ClusterState:
     def load_of(self, node: str) -> int:
         """Return the number of tasks assigned to `node`."""
         return len(self._assigned.get(node, ()))
+
+    def downloads_left(self, nodes: Iterable[str] | None = None) -> float:
+        """Return how many more tasks `max_downloads` allows beside those of `nodes`, by default of all. Infinite without a
+        limit, and negative after it was lowered."""
+        limit = self.settings.max_downloads
+        return limit - sum(map(self.load_of, self._assigned if nodes is None else nodes)) if limit > 0 else math.inf
 
     def idle_count(self, node: str) -> int:
         """Return how many of its tasks `node` has not started."""
@@ -336,7 +343,8 @@ class ClusterState:
             allowed = [state for state in TaskState if state in transition.sources]
             reason = message("refused.state", id=task.id, state=task.state, action=name, allowed=allowed)
             return Refusal("invalid_transition", reason)
-        self.put(msgspec.structs.replace(task, state=transition.target, updated_at=at, **fields))
+        task = msgspec.structs.replace(task, state=transition.target, updated_at=at, **fields)
+        self.put(msgspec.structs.replace(task, checkpoint=None) if task.checkpoint and not task.progress_node else task)
         return None
 
     def find(self, task_id: str) -> Task | Refusal:

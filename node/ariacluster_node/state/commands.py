@@ -12,7 +12,7 @@ import msgspec
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Document, FailureKind, Result, Task, TaskSpec
+from ariacluster.domain.task import Checkpoint, Copy, CopyJob, CopyState, Document, FailureKind, Result, Task, TaskSpec
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system.access import Lock
@@ -92,6 +92,15 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
     size: int = 0
 
 
+class SetCheckpoint(msgspec.Struct, frozen=True, tag="set_checkpoint"):
+    """Record the progress of the partial data on `node`, also after its attempt has ended. `size`: as in `Start`."""
+
+    task: str
+    node: str
+    checkpoint: Checkpoint
+    size: int = 0
+
+
 class Complete(msgspec.Struct, frozen=True, tag="complete"):
     """The node has downloaded, verified and published all files. `validator`: of the response that it saved. `copy`:
     their folder and paths; by default, the folder that the node has registered. `files_hash`: of the spec for which they
@@ -128,7 +137,7 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `give_up`: why the task fails; None: it is retried after `delay_ms`. `origin_delays_ms`: pause for each of its origins.
     `counts`: towards `max_attempts`. `discard`: the partial data is useless. `clears_crashes`: the task did not cause
     earlier crashes. `since`: see `Failure`. `names_host`: the message says which host is at fault, so the tasks that wait
-    for the same origins show it, too.
+    for the same origins show it, too. `is_throttled`: the server has asked for fewer requests.
     """
 
     give_up: str | None = None
@@ -139,6 +148,7 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     clears_crashes: bool = False
     since: int = 0
     names_host: bool = False
+    is_throttled: bool = False
 
 
 class Fail(msgspec.Struct, frozen=True, tag="fail"):
@@ -583,6 +593,7 @@ AttemptCommand = HandoffDone | Start | Fail | Release | Withdraw | UseSpare | Us
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
     | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
+    | SetCheckpoint
 )  # fmt: skip
 """Commands that change one task."""
 

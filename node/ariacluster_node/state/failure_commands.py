@@ -14,7 +14,7 @@ from ariacluster.messages import message, parse
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
-from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, origins_of
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, hash_links, origins_of
 
 MAX_HOLD_MS = 24 * 3_600_000
 """Longest time that an origin can be on hold, whatever it asks for."""
@@ -46,6 +46,9 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         retryable = cause.retryable and not needs_link and not command.permanent
         is_first_contact = command.kind is FailureKind.ORIGIN and not (task.size or task.failures or command.fetched)
         retryable &= not (is_first_contact and command.code == retry.TLS_MISMATCH)
+        retryable |= (
+            command.code == retry.NOT_FOUND and retry.counts_tries(task) and (retry.not_found_left(task) or 0) > 1
+        )
         next_step = retry.next_attempt(task, failure, retryable, command.jitter, command.retry_after, settings)
     return Verdict(
         give_up=next_step.reason if isinstance(next_step, retry.GiveUp) else None,
@@ -57,6 +60,8 @@ def _judge(state: ClusterState, task: Task, command: Fail | Release, at: int) ->
         clears_crashes=task.state is TaskState.DOWNLOADING and at - task.updated_at >= retry.CRASH_WINDOW_MS,
         since=failure.since,
         names_host=not {"host", "proxy"}.isdisjoint(parsed[1] if (parsed := parse(command.message)) else ()),
+        is_throttled=isinstance(command, Fail)
+        and (command.retry_after > 0 or retry.details_of(command.message).get("status") == "429"),
     )
 
 
@@ -64,7 +69,7 @@ def _back_off(state: ClusterState, task: Task, command: Fail, at: int) -> tuple[
     """Return when the server's problem began (ms, 0 if it has none), and the delay for each of the task's origins."""
     since, counts = retry.since(task, command.kind, at, command.fetched, state.settings), []
     if command.kind is FailureKind.THROTTLED:
-        counts = [_next_hold(state, origin, at).consecutive_failures for origin in origins_of(task.spec)]
+        counts = [_next_count(_known_hold(state, origin, at), at) for origin in origins_of(task.spec)]
     elif command.kind is FailureKind.UNREACHABLE:
         outages = [_next_outage(state, origin, task, at) for origin in origins_of(task.spec)]
         counts = [outage.consecutive_failures for outage in outages]
@@ -88,7 +93,7 @@ def fail(state: ClusterState, task: Task, command: Fail, at: int) -> Outcome:
     cause = command.message if verdict.names_host else ""
     if command.kind is FailureKind.THROTTLED:
         delays = {origin: max(delay, command.retry_after) for origin, delay in delays.items()}
-        _throttle_origins(state, delays, cause, at)
+        _throttle_origins(state, task, delays, cause, at, is_requested=verdict.is_throttled)
     elif command.kind is FailureKind.UNREACHABLE:
         _record_unreachable(state, task, delays, cause, at)
     return _end_attempt(state, task, command, verdict, at)
@@ -121,25 +126,35 @@ def _limit_delay(ms: int) -> int:
     return max(0, min(ms, MAX_DELAY_MS))
 
 
-def _next_hold(state: ClusterState, origin: str, at: int) -> Hold:
-    """Return the origin's hold with one more failure. Failures during one hold count once."""
+def _known_hold(state: ClusterState, origin: str, at: int) -> Hold:
     known = state.holds.get(origin)
-    if known is None or known.until + BACKOFF_RESET_MS < at:
-        known = Hold(0, 0)
-    return Hold(known.until, known.consecutive_failures + (known.until <= at))
+    return known if known and known.until + BACKOFF_RESET_MS >= at else Hold(0, 0)
 
 
-def _throttle_origins(state: ClusterState, delays: dict[str, int], cause: str, at: int) -> None:
-    """Put the origins on hold for all nodes."""
+def _next_count(hold: Hold, at: int) -> int:
+    """Return the hold's count with one more failure. Failures during one hold count once."""
+    return max(1, hold.consecutive_failures + (hold.until <= at))
+
+
+def _throttle_origins(
+    state: ClusterState, task: Task, delays: dict[str, int], cause: str, at: int, *, is_requested: bool
+) -> None:
+    """Put the origins on hold for all nodes, if they have asked for it or another link has failed before. A single link may
+    be broken on a server that works."""
     holds = {origin: hold for origin, hold in state.holds.items() if hold.until + BACKOFF_RESET_MS >= at}
+    links = hash_links(task.spec)
     for origin, delay in delays.items():
-        hold = _next_hold(state, origin, at)
-        holds[origin] = Hold(max(hold.until, at + min(delay, MAX_HOLD_MS)), hold.consecutive_failures, cause)
+        known = _known_hold(state, origin, at)
+        until, count = at, known.consecutive_failures
+        if is_requested or known.links not in (0, links):
+            until, count = at + min(delay, MAX_HOLD_MS), _next_count(known, at)
+        is_still_requested = known.is_requested and known.until > at
+        holds[origin] = Hold(max(known.until, until), count, cause, links, is_requested or is_still_requested)
     state.holds = holds
 
 
 def _next_outage(state: ClusterState, origin: str, task: Task, at: int) -> Outage:
-    """Like `_next_hold`, for an origin that the task's node cannot reach."""
+    """Return the origin's outage for the task's node with one more failure. Failures during one pause count once."""
     known = state.outages.get(origin, {}).get(task.node or "")
     if known is None or not known.consecutive_failures or known.until + BACKOFF_RESET_MS < at:
         known = Outage(0, since=at)

@@ -62,10 +62,13 @@ def has_valid_counters(task: Task) -> bool:
 
 
 def without_history(task: Task) -> Task:
-    """Return the task without its long fields: the list of files, and all failures but the last."""
+    """Return the task without its long fields: the list of files, the bitfield, and all failures but the last."""
     result = msgspec.structs.replace(task.result, files=()) if task.result else None
     copies = tuple(msgspec.structs.replace(copy, paths=None, damage="", error="") for copy in task.copies)
-    return msgspec.structs.replace(task, result=result, copies=copies, failures=task.failures[-1:])
+    checkpoint = msgspec.structs.replace(task.checkpoint, pieces=b"") if task.checkpoint else None
+    return msgspec.structs.replace(
+        task, checkpoint=checkpoint, result=result, copies=copies, failures=task.failures[-1:]
+    )
 
 
 def _precedence(task: Task) -> tuple[object, ...]:

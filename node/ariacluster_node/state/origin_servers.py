@@ -23,12 +23,15 @@ _PLAIN = re.compile(r"(https?|s?ftp)://([a-z0-9.-]+)(?=[/?#]|\Z)")
 
 
 class Hold(msgspec.Struct, frozen=True, gc=False):
-    """An origin that asked for fewer requests: no node contacts it before `until` (ms since the epoch). `cause`: the
-    message of the last failure if it names a host, which may be a proxy or the target of a redirect."""
+    """A busy origin: no node contacts it before `until` (ms since the epoch). `cause`: the
+    message of the last failure if it names a host, which may be a proxy or the target of a redirect. `links`:
+    `hash_links` of the task that failed last. `is_requested`: the server has asked for the pause."""
 
     until: int
     consecutive_failures: int = msgspec.field(name="strikes")
     cause: str = ""
+    links: int = 0
+    is_requested: bool = False
 
 
 class Outage(msgspec.Struct, frozen=True, gc=False):
@@ -115,8 +118,8 @@ def hash_links(spec: TaskSpec) -> int:
 
 def wanted_connections(spec: TaskSpec) -> int:
     """Return how many connections the task would open to one origin without a limit."""
-    split = _number(spec.options.get("split"), DEFAULT_CONNECTIONS)
-    per_server = _number(spec.options.get("max-connection-per-server"), 16)
+    split = number_option(spec, "split", DEFAULT_CONNECTIONS)
+    per_server = number_option(spec, "max-connection-per-server", 16)
     return max(1, min(split, per_server, 16))
 
 
@@ -129,5 +132,7 @@ def allowed_connections(spec: TaskSpec, settings: ClusterSettings, in_use: Calla
     return min(wanted_connections(spec), *free) if min(free) > 0 else None
 
 
-def _number(text: str | None, default: int) -> int:
+def number_option(spec: TaskSpec, name: str, default: int = 0) -> int:
+    """Return the value of an option, or `default` if it is not a number."""
+    text = spec.options.get(name)
     return int(text) if text and text.isascii() and text.isdigit() else default

@@ -13,6 +13,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.task import Priority, Task
 from ariacluster_node.state.origin_servers import origins_of
+from ariacluster_node.state.retry import counts_tries
 
 AGE_MS = 30 * 60_000
 """Head start per priority level in ms. A task of higher priority overtakes those that were submitted up to this much
@@ -71,12 +72,13 @@ def move_in_queue(queue: Sequence[tuple[int, int]], index: int, target: int) -> 
 
 class Requirements(NamedTuple):
     """The conditions for a node to run a task. `room`: free disk space in bytes, 0 if unknown; not required of the node `home`,
-    which has partial data of the task."""
+    which has partial data of the task. `counts_tries`: see `retry`; such tasks pass those that wait for a server."""
 
     tags: tuple[tuple[str, str], ...]
     node: str | None
     room: int = 0
     home: str | None = None
+    counts_tries: bool = False
 
 
 NO_REQUIREMENTS = Requirements((), None)
@@ -84,10 +86,16 @@ NO_REQUIREMENTS = Requirements((), None)
 
 
 def requirements_of(task: Task) -> Requirements:
-    if not (task.size or task.spec.tags or task.spec.node):
+    if not (task.size or task.spec.tags or task.spec.node or task.spec.rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
-    return Requirements(tuple(sorted(task.spec.tags.items())), task.spec.node, room, task.data_node if room else None)
+    return Requirements(
+        tuple(sorted(task.spec.tags.items())),
+        task.spec.node,
+        room,
+        task.data_node if room else None,
+        counts_tries(task),
+    )
 
 
 def room_for(size: int) -> int:

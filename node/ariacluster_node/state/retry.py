@@ -3,12 +3,12 @@
 Source of the codes: aria2 manual, "EXIT STATUS". `scheduler.placement` decides where the next attempt runs.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, Task
-from ariacluster.messages import message
-from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, origins_of
+from ariacluster.messages import message, parse
+from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, number_option, origins_of
 
 MAX_NODES = 3
 """Different nodes on which a task may fail before the task itself is considered the cause."""
@@ -35,6 +35,9 @@ MIN_DELAY_MS = 1_000
 MIN_PROGRESS = 1_048_576
 """Bytes that an attempt must get further than all before it for its failure not to count: aria2's smallest piece
 size."""
+
+ARIA2_TRIES = 5
+"""aria2's default of `max-tries`."""
 
 DEFAULT_SETTINGS = ClusterSettings()
 
@@ -150,6 +153,55 @@ def cause(code: int, text: str) -> Cause:
     return CAUSES.get(code, UNKNOWN)
 
 
+def details_of(text: str) -> dict[str, Any]:
+    """Return the values in the message of a failure and in the errors that it quotes, such as `host` and `status`."""
+    details: dict[str, Any] = {}
+    while parsed := parse(text):
+        details |= parsed[1]
+        text = str(parsed[1].get("error", ""))
+    return details
+
+
+def counts_tries(task: Task, fetched: int = 0) -> bool:
+    """Return whether every failed attempt counts, as aria2's clients expect: they try another source only after an error.
+
+    A download that has bytes is worth waiting for, unless its client has set `max-tries`. `fetched`: by the running attempt.
+    """
+    if task.spec.rpc is None:
+        return False
+    if "max-tries" in task.spec.options:
+        return number_option(task.spec, "max-tries") > 0
+    return not (fetched or task.checkpoint or (task.data_node and any(f.fetched for f in task.failures)))
+
+
+def max_attempts(task: Task, settings: ClusterSettings) -> int:
+    """Return after how many failures the task gives up; see `counts_as_attempt`."""
+    return task.spec.max_attempts or _client_option(task, "max-tries") or settings.max_attempts
+
+
+def not_found_left(task: Task) -> int | None:
+    """Return how many more answers of "not found" reach `max-file-not-found`; None without that option."""
+    limit = _client_option(task, "max-file-not-found")
+    return limit - sum(f.code == NOT_FOUND for f in task.failures) if limit else None
+
+
+def try_options(task: Task) -> dict[str, str]:
+    """Return the options that keep aria2's own retries from multiplying those of a task that counts its tries.
+
+    The first attempt may reconnect at once if its transfer breaks, because the link may work only once.
+    """
+    if not counts_tries(task):
+        return {}
+    may_reconnect = not (task.failures or _client_option(task, "retry-wait"))
+    tries = min(number_option(task.spec, "max-tries", ARIA2_TRIES), ARIA2_TRIES) if may_reconnect else 1
+    return {"max-tries": str(tries), "retry-wait": "0", "max-file-not-found": "0"}
+
+
+def _client_option(task: Task, name: str) -> int:
+    """Return an option for retries, or 0. For other tasks than those of aria2's clients, it applies within each attempt."""
+    return number_option(task.spec, name) if task.spec.rpc else 0
+
+
 def mirror_to_try(task: Task) -> str | None:
     """Return the link to use alone after a wrong checksum: one of the mirrors may have another file, or mix up the parts that
     several connections request. None if the task can use all of them."""
@@ -178,8 +230,13 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
 
     Lost nodes and busy or unreachable servers do not count. Neither do failures of the origin if the attempt got
     further than all before it, nor the first of consecutive ones that could not resume, nor the first range mismatch.
+    With `counts_tries`, only lost nodes and attempts that got any further do not count.
     """
-    if failure.kind in SERVER_PROBLEMS or failure.kind is FailureKind.LOST:
+    if failure.kind is FailureKind.LOST:
+        return False
+    if counts_tries(task, failure.fetched):
+        return failure.kind is FailureKind.CONTENT or not _advanced(task, failure, by=1)
+    if failure.kind in SERVER_PROBLEMS:
         return False
     if failure.kind is not FailureKind.ORIGIN:
         return True
@@ -190,8 +247,8 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     return not (once or _advanced(task, failure))
 
 
-def _advanced(task: Task, failure: Failure) -> bool:
-    return failure.fetched >= max((f.fetched for f in task.failures), default=0) + MIN_PROGRESS
+def _advanced(task: Task, failure: Failure, by: int = MIN_PROGRESS) -> bool:
+    return failure.fetched >= max((f.fetched for f in task.failures), default=0) + by
 
 
 def since(task: Task, kind: FailureKind, at: int, fetched: int, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:
@@ -256,7 +313,7 @@ def next_attempt(
         return GiveUp(message("failure.hours", hours=hours, error=failure.message))
     counts = counts_as_attempt(task, failure)
     failed_attempts = task.failed_attempts + counts
-    if counts and failed_attempts >= (task.spec.max_attempts or settings.max_attempts):
+    if counts and failed_attempts >= max_attempts(task, settings):
         repeated = message("failure.times", n=failed_attempts, error=failure.message)
         return GiveUp(failure.message if failed_attempts == 1 else repeated)
     similar_failures = failed_attempts if counts else sum(f.kind is failure.kind for f in failures)
@@ -264,7 +321,13 @@ def next_attempt(
         return RetryAt(failure.at + max(0, MIN_DELAY_MS - max(0, silent_ms)))
     if (failure.kind is FailureKind.UNREACHABLE and origins_of(task.spec)) or _advanced(task, failure):
         similar_failures = 1  # the delay of an unreachable server grows for all its tasks together, see `Outage`
-    return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, backoff(similar_failures, jitter, settings)))
+    wait = 1000 * _client_option(task, "retry-wait")
+    if counts_tries(task, failure.fetched):
+        # Its client waits for the result, so the delay grows only beyond the usual number of tries.
+        wait = wait or backoff(max(1, failed_attempts - ARIA2_TRIES), jitter, settings)
+    else:
+        wait = max(wait, backoff(similar_failures, jitter, settings))
+    return RetryAt(failure.at + max(MIN_DELAY_MS, requested_delay, wait))
 
 
 def backoff(failed_attempts: int, jitter: float, settings: ClusterSettings = DEFAULT_SETTINGS) -> int:

@@ -10,7 +10,18 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.option_changes import have_same_files, start_options
-from ariacluster.domain.task import DOWNLOADED, FINAL, NO_DATA, Seeding, Task, TaskSpec, TaskState, spec_hash, spec_size
+from ariacluster.domain.task import (
+    DOWNLOADED,
+    FINAL,
+    MAX_BITFIELD_BYTES,
+    NO_DATA,
+    Seeding,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_hash,
+    spec_size,
+)
 from ariacluster.messages import message
 from ariacluster_node.state import failure_commands, file_commands
 from ariacluster_node.state.cluster_state import ClusterState
@@ -31,6 +42,7 @@ from ariacluster_node.state.commands import (
     Relink,
     Resume,
     Retry,
+    SetCheckpoint,
     SetFileInfo,
     SetQueuePosition,
     Start,
@@ -121,6 +133,8 @@ def _move(state: ClusterState, task: Task, command: Move, at: int) -> Outcome:
         return Refusal("conflict", message("refused.same_node", id=command.task))
     if command.only_if_idle and task.state is TaskState.DOWNLOADING:
         return Refusal("invalid_transition", message("refused.finished", id=command.task, state=task.state))
+    if task.state is TaskState.PENDING and state.downloads_left() <= 0:
+        return Refusal("conflict", message("waiting.max_downloads", n=state.settings.max_downloads))
     return state.transition(task, "move", at, **_placed(task, command))
 
 
@@ -164,6 +178,14 @@ def _start(state: ClusterState, task: Task, command: Start, at: int) -> Outcome:
     failure_commands.record_reachable(state, task, at)
     if size != task.size:
         state.put(msgspec.structs.replace(task, size=size))
+    return None
+
+
+def _set_checkpoint(state: ClusterState, task: Task, command: SetCheckpoint, _at: int) -> Outcome:
+    checkpoint = command.checkpoint
+    is_valid = checkpoint.completed > 0 and len(checkpoint.pieces) <= MAX_BITFIELD_BYTES
+    if is_valid and command.node == task.progress_node and checkpoint != task.checkpoint:
+        state.put(msgspec.structs.replace(task, checkpoint=checkpoint, size=task.size or max(0, command.size)))
     return None
 
 
@@ -375,6 +397,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Move: _move,
     HandoffDone: _handoff_done,
     Start: _start,
+    SetCheckpoint: _set_checkpoint,
     Complete: _complete,
     CompleteEarlier: _complete_earlier,
     Fail: failure_commands.fail,

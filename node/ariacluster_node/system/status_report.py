@@ -4,6 +4,9 @@ import msgspec
 
 from ariacluster.domain.member import Member
 
+OFFLINE_AFTER_S = 5.0
+"""Seconds without a report until a node is offline and gets no new tasks: five report intervals."""
+
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """Progress of one attempt, in bytes and bytes per second. Sent in status reports, never written to the log.

@@ -244,7 +244,7 @@ class TaskActions:
     def _resource(
         self, task: Task, names: dict[str, str], candidates: list[placement.Candidate], copies: CopyResources
     ) -> TaskResource:
-        state, progress = self._replica.state, self._node_status.progress(task.node, task.id)
+        state, progress = self._replica.state, self._node_status.last_progress(task)
         reason, fields = copies.describe(task)
         resource = task_resource(
             task, progress, names, reason or self._reason(task, progress, candidates), state.settings

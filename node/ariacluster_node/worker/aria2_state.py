@@ -169,7 +169,8 @@ class Aria2State:
             linked_document=linked_document,
             folder=folder,
             out=spec.out if not out or out == staging_name(spec.out or "") else out,
-            options={**spec.options, **retry.connection_options(task)},
+            options={**spec.options, **retry.connection_options(task), **retry.try_options(task)},
+            counts_tries=retry.counts_tries(task),
             in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
@@ -239,9 +240,14 @@ class Aria2State:
         return disconnected
 
     async def set_limits(
-        self, member: Member | None, settings: ClusterSettings, tasks: Mapping[str, Task], speed_share: int
+        self,
+        member: Member | None,
+        settings: ClusterSettings,
+        tasks: Mapping[str, Task],
+        speed_share: int,
+        upload_share: int,
     ) -> None:
-        """Apply the limits set for this node or for the whole cluster. `speed_share`: bytes/s, 0 for no limit."""
+        """Apply the limits set for this node or for the whole cluster. The shares are in bytes/s, 0 for no limit."""
         if member is None:
             return
         # Torrents that seed occupy slots in aria2. One that is about to be removed must not leave its slot to a download.
@@ -253,7 +259,7 @@ class Aria2State:
             # With 0 slots the leader assigns nothing; running downloads continue.
             slots=max(1, settings.slots_of(member)) + seeding,
             download_limit=self._bandwidth.divide(limit, active),
-            upload_limit=member.limits.upload_limit,
+            upload_limit=min((one for one in (member.limits.upload_limit, upload_share) if one), default=0),
         )
         if limits != self._limits:
             self._limits = limits

@@ -19,7 +19,7 @@ from ariacluster_node.cluster.peer_client import PeerClient, ReportStream
 from ariacluster_node.cluster.peer_messages import Overview, ReceivedReport, ReportFrame
 from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.peer_transfers import Bandwidth
-from ariacluster_node.scheduler.speed_share import SpeedShares
+from ariacluster_node.scheduler.speed_share import SpeedShares, UploadShares
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.concurrency import WakeEvent, race, until_next
 from ariacluster_node.system.machine import Machine, SystemStats
@@ -91,6 +91,7 @@ class LeaderStream:
         term: int,
         node_status: NodeStatuses,
         speed_shares: SpeedShares,
+        upload_shares: SpeedShares,
         clock: ClusterClock,
         require_lead: Callable[[], int],
     ) -> None:
@@ -99,6 +100,7 @@ class LeaderStream:
         """Id of the reporting node; empty until its first report."""
         self._node_status = node_status
         self._speed_shares = speed_shares
+        self._upload_shares = upload_shares
         self._clock = clock
         self._require_lead = require_lead
         self._wake = asyncio.Event()
@@ -132,6 +134,7 @@ class LeaderStream:
                         if id != self.node
                     ),
                     self._speed_shares.share_of(self.node),
+                    self._upload_shares.share_of(self.node),
                 )
             self._wake.clear()
             await self._wake.wait()
@@ -170,6 +173,7 @@ class Heartbeats:
         self._clock = clock
         self._started_at = clock.monotonic()
         self._speed_shares = SpeedShares(replica, node_status, clock)
+        self._upload_shares = UploadShares(replica, node_status, clock)
         self._peak = PeakSpeed()
         self._report: StatusReport | None = None
         self._stats: SystemStats | None = None
@@ -216,6 +220,7 @@ class Heartbeats:
             self._report = await self._own_report()
             self._node_status.update(self._report)
             self._worker.speed_limit = self._speed_shares.update()
+            self._worker.upload_limit = self._upload_shares.update()
             self._report_due()
             await self._wake.wait(until_next(REPORT_INTERVAL_S))
 
@@ -338,6 +343,7 @@ class Heartbeats:
             self._node_status.update_all(overview)
             self._check_clock()
             self._speed_shares.receive(overview.speed_share)
+            self._upload_shares.receive(overview.upload_share)
             answered.set()
             await self._mark_refreshed()
 
@@ -371,6 +377,7 @@ class Heartbeats:
             self._local_node.require_lead(),
             self._node_status,
             self._speed_shares,
+            self._upload_shares,
             self._clock,
             self._local_node.require_lead,
         )

@@ -27,6 +27,7 @@ from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.system.concurrency import WakeEvent
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.worker import attempt_results, reconcile
+from ariacluster_node.worker.checkpoints import Checkpoints
 from ariacluster_node.worker.completion import CompletionRate
 from ariacluster_node.worker.context import WorkerContext
 from ariacluster_node.worker.plan_execution import ActionRunner, PlanResult
@@ -81,11 +82,12 @@ class Worker:
         self._valid_specs: dict[str, TaskSpec] = {}
         """Specs of this node's tasks that passed validation."""
         self._completion_rate = CompletionRate()
+        self._checkpoints = Checkpoints(context.replica)
         self._stalls = StallTracker()
         self._wake = WakeEvent()
         self.problem = STARTING
-        self.speed_limit = 0
-        """This node's share of the cluster's speed limit in bytes/s; 0: no limit."""
+        self.speed_limit = self.upload_limit = 0
+        """This node's shares of the cluster's speed limits in bytes/s; 0: no limit."""
         self._on_problem_change: list[Callable[[], None]] = []
         self.on_completed: Callable[[], None] = lambda: None
         self._wake()
@@ -267,7 +269,9 @@ class Worker:
     async def _adjust_aria2(self, state: ClusterState) -> None:
         """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
         me = self._replica.node_id
-        await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, self.speed_limit)
+        await self._aria2.set_limits(
+            state.members.get(me), state.settings, state.tasks, self.speed_limit, self.upload_limit
+        )
         await self._aria2.change_options(state.tasks)
         await self._aria2.reorder(state.tasks)
         for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):
@@ -385,6 +389,8 @@ class Worker:
         for add in (action for action in plan if isinstance(action, AddDownload)):
             with self._errors.guard(add.task.id):
                 self._usage.start(add.task, resumes=not add.discard_existing and add.task.id in self._staging.entries)
+        # Before the downloads leave the status report, so that clients never see them without progress.
+        await self._checkpoints.save(self._aria2.downloads, plan, _now())
         return await self._runner.carry_out(plan)
 
     async def _report(self, commands: list[Command]) -> None:

@@ -34,7 +34,7 @@ def check(state: ClusterState) -> None:
     for row in rows.values():
         _check_row(row)
     assert all(member.id == node for node, member in state.members.items())
-    assert all(hold.consecutive_failures > 0 for hold in state.holds.values())
+    assert all(hold.consecutive_failures > 0 or not hold.is_requested for hold in state.holds.values())
     assert len(state.recent_proposals) < MAX_REMEMBERED_PROPOSALS + DROP_BATCH
 
 
@@ -171,6 +171,7 @@ def _check_row(row: Task) -> None:
     assert all(failure.attempt <= row.attempt for failure in row.failures)
     assert row.failed_attempts <= row.attempt
     assert row.size >= 0
+    assert row.checkpoint is None or row.progress_node, "progress of data that is gone"
     assert row.data_node is None or row.attempt > 0, "data of a task that was never assigned"
     if row.state is TaskState.DOWNLOADING:
         assert row.data_node == row.node, "the downloading node has the data"

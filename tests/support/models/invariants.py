@@ -53,6 +53,7 @@ from ariacluster_node.state.commands import (
     Remove,
     Resume,
     Retry,
+    SetCheckpoint,
     SetFileInfo,
     SetFolder,
     SetNodeLimits,
@@ -66,7 +67,7 @@ from ariacluster_node.state.commands import (
     Withdraw,
 )
 from ariacluster_node.state.failure_commands import MAX_HOLD_MS
-from ariacluster_node.state.origin_servers import Hold
+from ariacluster_node.state.origin_servers import Hold, hash_links
 from ariacluster_node.state.state_machine import ApplyResult, apply
 from ariacluster_node.system.credential_detection import with_links
 from tests.support.models import copy_rules
@@ -275,6 +276,8 @@ class Witness:
             and not any(member.may_run(before.spec.node, ()) for member in self._members.values())
         ):
             before = msgspec.structs.replace(before, spec=msgspec.structs.replace(before.spec, node=None))
+        if after.result or not (after.data_node or after.state in FINAL):
+            before = msgspec.structs.replace(before, checkpoint=None)
         if isinstance(command, Edit):
             self._judge_edit(command, before, after, at)
         elif isinstance(command, Fail) or (isinstance(command, Release) and not command.only_if_idle):
@@ -344,10 +347,16 @@ class Witness:
         for origin in servers(row.spec):
             before = self._holds.get(origin, Hold(0, 0))
             consecutive_failures = before.consecutive_failures + (before.until <= at)  # counted once per hold
-            wait = max(command.retry_after, retry.backoff(consecutive_failures, command.jitter, self._policy))
+            wait = max(command.retry_after, retry.backoff(max(1, consecutive_failures), command.jitter, self._policy))
+            asked, links = command.retry_after > 0 or '"status":"429"' in command.message, hash_links(row.spec)
+            if asked or before.links not in (0, links):
+                consecutive_failures = max(1, consecutive_failures)
+            else:  # one link says nothing about its server
+                wait, consecutive_failures = 0, before.consecutive_failures
+            asked |= before.is_requested and before.until > at
             until = max(before.until, at + min(wait, DAY_MS))
             names_host = '"host":' in command.message or '"proxy":' in command.message
-            self._holds[origin] = Hold(until, consecutive_failures, command.message if names_host else "")
+            self._holds[origin] = Hold(until, consecutive_failures, command.message if names_host else "", links, asked)
 
     @staticmethod
     def _is_no_change(command: TaskCommand, row: Task | None, at: int) -> bool:
@@ -363,7 +372,7 @@ class Witness:
                 return row.data_node in (None, row.node)
             case Start():
                 return row.state is D and (command.size <= 0 or command.size == row.size)
-            case SetFileInfo() | SetQueuePosition():
+            case SetCheckpoint() | SetFileInfo() | SetQueuePosition():
                 return row == msgspec.structs.replace(row, **_expected(command, row, at))
         return False
 
@@ -386,7 +395,7 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
             word = "attempt_failed"
         case Release():
             word = "released" if command.only_if_idle else "lost"
-        case SetFileInfo() | HandoffDone() | SetQueuePosition():
+        case SetCheckpoint() | SetFileInfo() | HandoffDone() | SetQueuePosition():
             return None
         case Complete() | CompleteEarlier() if after and after.state is TaskState.DELIVERING:
             return None
@@ -428,6 +437,9 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
                 "size": command.size if command.size > 0 else row.size,
                 "validator": command.validator or row.validator,
             }
+        case SetCheckpoint():
+            has_data = command.node == (row.data_node or (row.state in FINAL and row.node)) and not row.result
+            return {"checkpoint": command.checkpoint} if has_data and command.checkpoint.completed > 0 else {}
         case Release():  # while it was idle
             return {"state": P, "reason": command.message, "not_before": 0, "updated_at": at}
         case Withdraw():
@@ -595,6 +607,6 @@ def expected_refusal(
             allowed = row.state not in FINAL and row.result is None
         case Cancel():
             allowed = unfinished or row.state in (TaskState.PAUSED, TaskState.DELIVERING)
-        case Remove() | SetFileInfo():
+        case Remove() | SetCheckpoint() | SetFileInfo():
             allowed = True
     return None if allowed else "invalid_transition"

@@ -129,7 +129,9 @@ def test_scheduler_state_is_restored() -> None:
     assert set(applied.outcomes) == {None}
     back = decode_snapshot(chunks(state))
     assert (back.settings, back.latest_submit_at) == (policy, 1_000)
-    assert back.holds == state.holds == {"one:80": Hold(61_000, 1)}
+    assert (
+        back.holds == state.holds == {"one:80": Hold(61_000, 1, links=state.holds["one:80"].links, is_requested=True)}
+    )
     assert (back.members["a"].drain_until, back.members["a"].limits) == (99, limits)
     row = back.tasks["u"]
     assert (row.size, row.validator, row.data_node, row.connections, row.queue_position) == (

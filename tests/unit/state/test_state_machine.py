@@ -10,6 +10,7 @@ from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import (
     MAX_FAILURES,
+    Checkpoint,
     CopyJob,
     CopyState,
     FailureKind,
@@ -66,6 +67,7 @@ from ariacluster_node.state.commands import (
     Retry,
     RevokeLinks,
     RewindDeadlines,
+    SetCheckpoint,
     SetFileInfo,
     SetFolder,
     SetLock,
@@ -379,6 +381,7 @@ EVERY = [
     Submit("u", SPEC), SetFileInfo("t", 7), GIVEN, Move("t", 2, "a", ""), HandoffDone("t", 1), Start("t", 1), Pause("t"),
     Complete("t", 1, RESULT), FAIL, Release("t", 1, "Gone."), Resume("t"), Retry("t"), Relink("t", ()), Edit("t", SPEC, 0),
     Cancel("t"), Withdraw("t", 1, "No tag."), CompleteEarlier("t", 1, "a", RESULT),
+    SetCheckpoint("t", "a", Checkpoint(5, b"x")),
     SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), UseOrigin("t", 1, ""),
     Verify("t"), WantCopy("t", "a", CopyJob.USER), CancelCopy("t", "a", CopyJob.USER), DropCopy("t", "a", ("b",)),
     ReportCopy(task="t", folder="a", manifest="", expected=0, state=CopyState.STORED), FinishDelivery("t"), LoseFiles("t"),

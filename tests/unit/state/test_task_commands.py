@@ -357,13 +357,18 @@ BOTH = ("one:80", "two:8443")
 
 
 def throttled(attempt: int, retry_after: int = 0, task: str = "t") -> Fail:
-    return failed(attempt, 29, THROTTLED, retry_after=retry_after, task=task)
+    text = message("failure.status", status="429")
+    return msgspec.structs.replace(failed(attempt, 22, THROTTLED, retry_after=retry_after, task=task), message=text)
+
+
+def requested_hold(until: int, consecutive_failures: int) -> Hold:
+    return Hold(until, consecutive_failures, links=hash_links(SPEC), is_requested=True)
 
 
 def test_throttling_origin_is_put_on_hold_for_all_tasks() -> None:
     life = Life(given(1, "a"))
     assert life.commit(throttled(1), at=10_000) is None
-    assert life.state.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, requested_hold(12_000, 1))
     assert (life.row.state, life.row.failed_attempts, life.row.not_before) == (P, 0, 12_000)
 
 
@@ -376,17 +381,17 @@ def test_other_failures_cause_no_hold() -> None:
 def test_hold_follows_retry_after_and_uses_no_attempt() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 90_000), at=10_000)
-    assert life.state.holds == dict.fromkeys(BOTH, Hold(100_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, requested_hold(100_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 100_000)
 
 
 def test_short_retry_after_gets_the_default_hold() -> None:
     life = Life(given(1, "a"))
     life.commit(throttled(1, 1), at=10_000)
-    assert life.state.holds == dict.fromkeys(BOTH, Hold(12_000, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, requested_hold(12_000, 1))
     assert (life.row.failed_attempts, life.row.not_before) == (0, 12_000)
     life.commit(given(2, "a"), throttled(2, 1), at=12_000)
-    assert life.state.holds["one:80"] == Hold(16_000, 2), "and longer each time"
+    assert life.state.holds["one:80"] == requested_hold(16_000, 2), "and longer each time"
     assert life.row.not_before == 16_000
 
 
@@ -394,7 +399,7 @@ def test_hold_lasts_at_most_a_day() -> None:
     assert MAX_HOLD_MS == 24 * HOUR
     life = Life(given(1, "a"))
     life.commit(throttled(1, 10**15), at=10_000)
-    assert life.state.holds == dict.fromkeys(BOTH, Hold(10_000 + 24 * HOUR, 1))
+    assert life.state.holds == dict.fromkeys(BOTH, requested_hold(10_000 + 24 * HOUR, 1))
     assert life.row.not_before == 10_000 + 24 * HOUR
 
 
@@ -402,18 +407,18 @@ def test_consecutive_throttles_double_the_hold_and_simultaneous_ones_count_once(
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1), at=10_000)
     life.commit(throttled(1, task="u"), at=11_000)
-    assert life.state.holds["one:80"] == Hold(13_000, 1), "it was on its way already"
+    assert life.state.holds["one:80"] == requested_hold(13_000, 1), "it was on its way already"
     life.commit(given(2, "a"), throttled(2), at=13_000)
-    assert life.state.holds["one:80"] == Hold(17_000, 2), "it throttled again"
+    assert life.state.holds["one:80"] == requested_hold(17_000, 2), "it throttled again"
     life.commit(given(3, "a"), throttled(3), at=17_000)
-    assert life.state.holds["one:80"] == Hold(25_000, 3)
+    assert life.state.holds["one:80"] == requested_hold(25_000, 3)
 
 
 def test_hold_is_not_shortened_by_another() -> None:
     life = Life(Submit("u", SPEC), given(1, "a"), Assign("u", 1, "b", ""))
     life.commit(throttled(1, 60_000), at=10_000)
     life.commit(throttled(1, 5_000, task="u"), at=11_000)
-    assert life.state.holds["one:80"] == Hold(70_000, 1)
+    assert life.state.holds["one:80"] == requested_hold(70_000, 1)
 
 
 def test_success_clears_the_hold() -> None:

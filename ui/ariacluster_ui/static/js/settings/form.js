@@ -17,10 +17,10 @@ import {
 import { WeeklyHours } from "ariacluster/settings/weekly_hours.js";
 
 const SECTIONS = [
-  { name: "speed", icon: "gauge", fields: ["speed_limit", "slow_speed_limit", "time_zone"] },
+  { name: "speed", icon: "gauge", fields: ["speed_limit", "slow_speed_limit", "upload_limit", "time_zone"] },
   { name: "data", icon: "chart", fields: ["data_cap", "data_cap_day"] },
   { name: "notify", icon: "bell", fields: ["notify"] },
-  { name: "limits", icon: "scale", fields: ["min_free", "origin_connections"] },
+  { name: "limits", icon: "scale", fields: ["max_downloads", "min_free", "origin_connections"] },
   { name: "retries", icon: "rotate-ccw", fields: ["max_attempts", "retry_delay", "max_retry_delay", "stall_timeout"] },
   { name: "nodes", icon: "server", fields: ["deliver_to", "delivery_rules", "slots", "node_timeout", "forget_after"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },

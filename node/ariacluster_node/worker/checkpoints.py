@@ -1,0 +1,48 @@
+"""Record the progress of downloads in the log, because status reports have it only while aria2 runs them."""
+
+from collections.abc import Mapping, Sequence
+
+import structlog
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.task import MAX_BITFIELD_BYTES, Checkpoint
+from ariacluster_node.aria2.interface import Download
+from ariacluster_node.state.commands import SetCheckpoint
+from ariacluster_node.state.replica import Replica
+from ariacluster_node.worker.reconcile import Action, RemoveDownload, ReportFailed, task_of
+
+log = structlog.get_logger()
+
+FIRST_AFTER_S, INTERVAL_S = 10.0, 60.0
+"""A running download gets checkpoints, too, because its node may crash. Most downloads end before their first one."""
+
+TIMEOUT_S = 1.0
+"""Downloads must stop even if the leader doesn't answer."""
+
+
+class Checkpoints:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._due: dict[str, float] = {}
+        """The time of the next checkpoint of each download that has bytes."""
+
+    async def save(self, downloads: Mapping[str, Download], plan: Sequence[Action], now: float) -> None:
+        """Record the downloads that the plan is about to end, and those that are due at `now` (monotonic, s)."""
+        self._due = {gid: self._due.get(gid, now + FIRST_AFTER_S) for gid, one in downloads.items() if one.completed}
+        ending = {task_of(action) for action in plan if isinstance(action, RemoveDownload | ReportFailed)}
+        # A standalone node would have to hand over every task that merely runs.
+        due = [gid for gid, at in self._due.items() if gid in ending or (at <= now and not self._replica.standalone)]
+        self._due.update(dict.fromkeys(due, now + INTERVAL_S))
+        if commands := [command for gid in due if (command := self._command(downloads[gid]))]:
+            try:
+                await self._replica.propose(commands, timeout=TIMEOUT_S)
+            except AriaClusterError as error:
+                log.info("progress not recorded", reason=error.detail)
+
+    def _command(self, download: Download) -> SetCheckpoint | None:
+        task, me = self._replica.state.tasks.get(download.gid), self._replica.node_id
+        if task is None or download.page or task.progress_node != me:
+            return None
+        pieces = bytes.fromhex(download.pieces) if len(download.pieces) <= 2 * MAX_BITFIELD_BYTES else b""
+        checkpoint = Checkpoint(download.completed, pieces)
+        return None if checkpoint == task.checkpoint else SetCheckpoint(task.id, me, checkpoint, download.total)
