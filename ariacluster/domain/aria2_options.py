@@ -1,7 +1,11 @@
-"""The options of aria2, their valid values (aria2 manual, "OPTIONS"), and those that a task may set."""
+"""Every option of aria2 1.37 (aria2 manual, "OPTIONS"): its valid values, and what the cluster does with it.
+
+The REST API, input files, aria2's RPC and docs/aria2-options.md are derived from `OPTIONS`.
+"""
 
 import re
 from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from typing import NamedTuple
 
 from ariacluster.messages import message
@@ -74,6 +78,10 @@ PROXY = pattern(
     "expected.proxy",
 )
 SECONDS = number(1, 600)
+HOSTS = pattern(r"((\[[0-9a-fA-F:.]+\]|[A-Za-z0-9.-]+)(:[0-9]{1,5})?(, ?|$))*", "expected.hosts")
+PIECES = pattern(r"|(head|tail)(=\d+[KMkm]?)?(, *(head|tail)(=\d+[KMkm]?)?)*", "expected.head_or_tail")
+INDEXED_PATH = pattern("[0-9]+=.*", "NUMBER=PATH")
+FILE_NUMBERS = pattern("|[1-9][0-9]*(-[1-9][0-9]*)?(, *[1-9][0-9]*(-[1-9][0-9]*)?)*", "expected.files")
 
 
 def is_proxy(text: str) -> bool:
@@ -84,166 +92,269 @@ def is_proxy(text: str) -> bool:
         return False
 
 
-FLAGS = (
-    "allow-overwrite", "allow-piece-length-change", "always-resume", "async-dns", "auto-file-renaming",
-    "bt-enable-hook-after-hash-check", "bt-enable-lpd", "bt-force-encryption", "bt-hash-check-seed",
-    "bt-load-saved-metadata", "bt-metadata-only", "bt-remove-unselected-file", "bt-require-crypto", "bt-save-metadata",
-    "bt-seed-unverified", "check-integrity", "conditional-get", "content-disposition-default-utf8", "continue",
-    "dry-run", "enable-http-keep-alive", "enable-http-pipelining", "enable-mmap", "enable-peer-exchange", "force-save",
-    "ftp-pasv", "ftp-reuse-connection", "hash-check-only", "http-accept-gzip", "http-auth-challenge", "http-no-cache",
-    "metalink-enable-unique-protocol", "no-netrc", "no-want-digest-header", "parameterized-uri", "pause",
-    "pause-metadata", "realtime-chunk-checksum", "remote-time", "remove-control-file", "reuse-uri",
-    "rpc-save-upload-metadata", "save-not-found", "use-head",
-)  # fmt: skip
+class Handling(Enum):
+    """An option that changes what is fetched, by which route, or where it ends up must not be `IGNORED`."""
 
-TEXTS = (
-    "all-proxy-passwd", "all-proxy-user", "bt-exclude-tracker", "bt-external-ip", "bt-tracker", "dir", "ftp-passwd",
-    "ftp-proxy-passwd", "ftp-proxy-user", "ftp-user", "gid", "header", "http-passwd", "http-proxy-passwd",
-    "http-proxy-user", "http-user", "https-proxy-passwd", "https-proxy-user", "metalink-base-uri", "metalink-language",
-    "metalink-location", "metalink-os", "metalink-version", "no-proxy", "out", "referer", "user-agent",
-)  # fmt: skip
+    ARIA2 = auto()
+    """Honored: aria2c gets it."""
+    NODE = auto()
+    """Honored by the node; aria2c doesn't get it."""
+    IGNORED = auto()
+    REFUSED = auto()
+
+
+class OptionScope(Enum):
+    DOWNLOAD = auto()
+    """A download, or all that are added afterwards."""
+    SINGLE = auto()
+    """Only one download."""
+    GLOBAL = auto()
+    """All downloads together."""
+    PROCESS = auto()
+    """aria2c itself."""
+
+
+ARIA2, NODE, IGNORED, REFUSED = Handling
+DOWNLOAD, SINGLE, GLOBAL, PROCESS = OptionScope
+
+
+class Option(NamedTuple):
+    """`default`: the value in effect unless it is set; empty if there is none. `reason`: a message that says why the `options`
+    of a task can't have it; empty if they can."""
+
+    handling: Handling
+    value: OptionValue
+    default: str = ""
+    scope: OptionScope = DOWNLOAD
+    reason: str = ""
+
+    def refuses(self, value: str) -> bool:
+        """Return whether a download with this value must fail instead of running without it."""
+        return self.handling is REFUSED and value not in ("", self.default)
+
 
 KEEP_PAGE, TRUSTED_HOSTS = "keep-page", "trusted-hosts"
 """Options of the node that aria2 doesn't have: keep a file that looks like an error page, and further hosts that get the
 task's login."""
-
-DOWNLOAD_OPTIONS: dict[str, OptionValue] = {
-    KEEP_PAGE: FLAG,
-    TRUSTED_HOSTS: pattern(r"((\[[0-9a-fA-F:.]+\]|[A-Za-z0-9.-]+)(:[0-9]{1,5})?(, ?|$))*", "expected.hosts"),
-    **dict.fromkeys(FLAGS, FLAG),
-    **dict.fromkeys(TEXTS, TEXT),
-    **dict.fromkeys(("all-proxy", "ftp-proxy", "http-proxy", "https-proxy"), PROXY),
-    "bt-max-peers": number(),
-    "bt-min-crypto-level": choice("plain", "arc4"),
-    "bt-prioritize-piece": pattern(
-        r"|(head|tail)(=\d+[KMkm]?)?(, *(head|tail)(=\d+[KMkm]?)?)*", "expected.head_or_tail"
-    ),
-    "bt-request-peer-speed-limit": size(),
-    "bt-stop-timeout": number(),
-    "bt-tracker-connect-timeout": SECONDS,
-    "bt-tracker-interval": number(),
-    "bt-tracker-timeout": SECONDS,
-    "checksum": DIGEST,
-    "connect-timeout": SECONDS,
-    "file-allocation": choice("none", "prealloc", "trunc", "falloc"),
-    "follow-metalink": choice("true", "mem", "false"),
-    "follow-torrent": choice("true", "mem", "false"),
-    "ftp-type": choice("binary", "ascii"),
-    "index-out": pattern("[0-9]+=.*", "NUMBER=PATH"),
-    "lowest-speed-limit": size(),
-    "max-connection-per-server": number(1, 16),
-    "max-download-limit": size(),
-    "max-file-not-found": number(),
-    "max-mmap-limit": size(),
-    "max-resume-failure-tries": number(),
-    "max-tries": number(),
-    "max-upload-limit": size(),
-    "metalink-preferred-protocol": choice("http", "https", "ftp", "none"),
-    "min-split-size": size(1024**2, 1024**3),
-    "no-file-allocation-limit": size(),
-    "piece-length": size(1024**2, 1024**3),
-    "proxy-method": choice("get", "tunnel"),
-    "retry-wait": number(0, 600),
-    "seed-ratio": DECIMAL,
-    "seed-time": DECIMAL,
-    "select-file": pattern("|[1-9][0-9]*(-[1-9][0-9]*)?(, *[1-9][0-9]*(-[1-9][0-9]*)?)*", "expected.files"),
-    "split": number(1),
-    "ssh-host-key-md": DIGEST,
-    "stream-piece-selector": choice("default", "inorder", "random", "geom"),
-    "timeout": SECONDS,
-    "uri-selector": choice("inorder", "feedback", "adaptive"),
-}
-"""Options of a download."""
-
-PROCESS_OPTIONS: dict[str, str] = {
-    "auto-save-interval": "1", "bt-detach-seed-only": "false", "bt-max-open-files": "100", "check-certificate": "true",
-    "console-log-level": "notice", "daemon": "false", "deferred-input": "false", "dht-listen-port": "6881-6999",
-    "dht-message-timeout": "10", "disable-ipv6": "false", "disk-cache": "16777216", "download-result": "default",
-    "dscp": "0", "enable-color": "true", "enable-dht": "true", "enable-dht6": "false", "enable-rpc": "true",
-    "event-poll": "epoll", "help": "#basic", "human-readable": "true", "keep-unfinished-download-result": "true",
-    "listen-port": "6881-6999", "log-level": "debug", "max-concurrent-downloads": "5", "max-download-result": "1000",
-    "max-overall-download-limit": "0", "max-overall-upload-limit": "0", "min-tls-version": "TLSv1.2", "no-conf": "true",
-    "optimize-concurrent-downloads": "false", "peer-agent": "aria2/1.37.0", "peer-id-prefix": "A2-1-37-0-",
-    "quiet": "true", "rlimit-nofile": "1024", "rpc-allow-origin-all": "false", "rpc-listen-all": "true",
-    "rpc-listen-port": "6800", "rpc-max-request-size": "2097152", "rpc-secure": "false", "save-session-interval": "0",
-    "server-stat-timeout": "86400", "show-console-readout": "true", "show-files": "false",
-    "socket-recv-buffer-size": "0", "stderr": "false", "stop": "0", "summary-interval": "60",
-    "truncate-console-readout": "true",
-}  # fmt: skip
-"""Options of aria2c as a whole, with their usual values."""
-
-
-ALLOWED = frozenset(
-    {
-        # connections and speed
-        "connect-timeout", "lowest-speed-limit", "max-connection-per-server", "max-download-limit", "max-file-not-found",
-        "max-tries", "max-upload-limit", "min-split-size", "retry-wait", "reuse-uri", "split", "stream-piece-selector",
-        "timeout", "uri-selector",
-        # HTTP and FTP
-        "conditional-get", "content-disposition-default-utf8", "enable-http-keep-alive",
-        "enable-http-pipelining", "ftp-passwd", "ftp-pasv", "ftp-reuse-connection", "ftp-type", "ftp-user", "header",
-        "http-accept-gzip", "http-auth-challenge", "http-no-cache", "http-passwd", "http-user", "no-want-digest-header",
-        "referer", "remote-time", "ssh-host-key-md", "use-head", "user-agent", KEEP_PAGE, TRUSTED_HOSTS,
-        # proxies
-        "all-proxy", "all-proxy-passwd", "all-proxy-user", "ftp-proxy", "ftp-proxy-passwd", "ftp-proxy-user",
-        "http-proxy", "http-proxy-passwd", "http-proxy-user", "https-proxy", "https-proxy-passwd", "https-proxy-user",
-        "no-proxy", "proxy-method",
-        # BitTorrent and Metalink
-        "bt-enable-lpd", "bt-exclude-tracker", "bt-external-ip", "bt-force-encryption", "bt-hash-check-seed",
-        "bt-max-peers", "bt-min-crypto-level", "bt-prioritize-piece", "bt-remove-unselected-file",
-        "bt-request-peer-speed-limit", "bt-require-crypto", "bt-stop-timeout", "bt-tracker",
-        "bt-tracker-connect-timeout", "bt-tracker-interval", "bt-tracker-timeout", "enable-peer-exchange",
-        "metalink-enable-unique-protocol", "metalink-language", "metalink-location", "metalink-os",
-        "metalink-preferred-protocol", "metalink-version", "seed-ratio", "seed-time", "select-file",
-        "allow-overwrite", "auto-file-renaming", "continue", "index-out", "pause-metadata",
-        "bt-metadata-only", "bt-save-metadata", "follow-torrent", "follow-metalink", "dry-run",
-        # integrity
-        "check-integrity", "realtime-chunk-checksum",
-    }
-)  # fmt: skip
 
 _NODE_WIDE = "option_refused.node_wide"
 _LOCAL_FILE = "option_refused.local_file"
 _PROGRAM = "option_refused.program"
 _MANAGED = "option_refused.managed"
 
-REFUSED: dict[str, str] = {
-    "checksum": "option_refused.checksum",
-    "gid": "option_refused.gid",
-    "pause": "option_refused.pause",
-    "allow-piece-length-change": _MANAGED,
-    "always-resume": _MANAGED,
-    "file-allocation": _MANAGED,
-    "piece-length": _MANAGED,
-    "check-certificate": "option_refused.certificate",
-    "ca-certificate": _LOCAL_FILE,
-    "certificate": _LOCAL_FILE,
-    "conf-path": _LOCAL_FILE,
-    "input-file": _LOCAL_FILE,
-    "load-cookies": "option_refused.cookies",
-    "log": _LOCAL_FILE,
-    "netrc-path": _LOCAL_FILE,
-    "private-key": _LOCAL_FILE,
-    "save-cookies": _LOCAL_FILE,
-    "save-session": _LOCAL_FILE,
-    "server-stat-if": _LOCAL_FILE,
-    "server-stat-of": _LOCAL_FILE,
-    "enable-rpc": _NODE_WIDE,
-    "interface": _NODE_WIDE,
-    "max-concurrent-downloads": _NODE_WIDE,
-    "max-overall-download-limit": _NODE_WIDE,
-    "max-overall-upload-limit": _NODE_WIDE,
-    "on-bt-download-complete": _PROGRAM,
-    "on-download-complete": _PROGRAM,
-    "on-download-error": _PROGRAM,
-    "on-download-pause": _PROGRAM,
-    "on-download-start": _PROGRAM,
-    "on-download-stop": _PROGRAM,
-    "rpc-listen-port": _NODE_WIDE,
-    "rpc-save-upload-metadata": _NODE_WIDE,
-    "rpc-secret": _NODE_WIDE,
+OPTIONS: dict[str, Option] = {
+    # Fields of a task
+    "dir": Option(NODE, TEXT, "/downloads", reason="option_refused.field"),
+    "out": Option(NODE, TEXT, scope=SINGLE, reason="option_refused.field"),
+    "checksum": Option(NODE, DIGEST, scope=SINGLE, reason="option_refused.checksum"),
+    "gid": Option(NODE, TEXT, scope=SINGLE, reason="option_refused.gid"),
+    "pause": Option(NODE, FLAG, scope=SINGLE, reason="option_refused.pause"),
+    # Files and their names
+    "allow-overwrite": Option(NODE, FLAG, "false"),
+    "auto-file-renaming": Option(NODE, FLAG, "true"),
+    "conditional-get": Option(NODE, FLAG, "false"),
+    "continue": Option(NODE, FLAG, "false"),
+    "dry-run": Option(NODE, FLAG, "false"),
+    "parameterized-uri": Option(NODE, FLAG, "false"),
+    "index-out": Option(NODE, INDEXED_PATH, scope=SINGLE),
+    "select-file": Option(ARIA2, FILE_NUMBERS, scope=SINGLE),
+    "check-integrity": Option(ARIA2, FLAG, "false"),
+    "realtime-chunk-checksum": Option(ARIA2, FLAG, "true"),
+    "remote-time": Option(ARIA2, FLAG, "false"),
+    # Requests. The gateway makes them, and decides which server gets a login.
+    "connect-timeout": Option(NODE, SECONDS, "8"),
+    "ftp-passwd": Option(NODE, TEXT),
+    "ftp-user": Option(NODE, TEXT),
+    "header": Option(NODE, TEXT),
+    "http-accept-gzip": Option(NODE, FLAG, "false"),
+    "http-no-cache": Option(NODE, FLAG, "false"),
+    "http-passwd": Option(NODE, TEXT),
+    "http-user": Option(NODE, TEXT),
+    "no-want-digest-header": Option(NODE, FLAG, "false"),
+    "referer": Option(NODE, TEXT),
+    "user-agent": Option(NODE, TEXT, "aria2/1.37.0"),
+    KEEP_PAGE: Option(NODE, FLAG),
+    TRUSTED_HOSTS: Option(NODE, HOSTS, scope=SINGLE),
+    "ftp-type": Option(ARIA2, choice("binary", "ascii"), "binary"),
+    "ssh-host-key-md": Option(ARIA2, DIGEST),
+    # Proxies
+    "all-proxy": Option(NODE, PROXY),
+    "all-proxy-passwd": Option(NODE, TEXT),
+    "all-proxy-user": Option(NODE, TEXT),
+    "ftp-proxy": Option(NODE, PROXY),
+    "ftp-proxy-passwd": Option(NODE, TEXT),
+    "ftp-proxy-user": Option(NODE, TEXT),
+    "http-proxy": Option(NODE, PROXY),
+    "http-proxy-passwd": Option(NODE, TEXT),
+    "http-proxy-user": Option(NODE, TEXT),
+    "https-proxy": Option(NODE, PROXY),
+    "https-proxy-passwd": Option(NODE, TEXT),
+    "https-proxy-user": Option(NODE, TEXT),
+    "no-proxy": Option(NODE, TEXT),
+    "proxy-method": Option(NODE, choice("get", "tunnel"), "get"),
+    # Connections and speed
+    "lowest-speed-limit": Option(ARIA2, size(), "0"),
+    "max-connection-per-server": Option(ARIA2, number(1, 16), "16"),
+    "max-download-limit": Option(ARIA2, size(), "0"),
+    "max-file-not-found": Option(ARIA2, number(), "0"),
+    "max-tries": Option(ARIA2, number(), "5"),
+    "max-upload-limit": Option(ARIA2, size(), "0"),
+    "min-split-size": Option(ARIA2, size(1024**2, 1024**3), "1048576"),
+    "retry-wait": Option(ARIA2, number(0, 600), "0"),
+    "reuse-uri": Option(ARIA2, FLAG, "true"),
+    "split": Option(ARIA2, number(1), "8"),
+    "stream-piece-selector": Option(ARIA2, choice("default", "inorder", "random", "geom"), "default"),
+    "timeout": Option(ARIA2, SECONDS, "60"),
+    "uri-selector": Option(ARIA2, choice("inorder", "feedback", "adaptive"), "feedback"),
+    "max-concurrent-downloads": Option(NODE, number(1), "5", scope=GLOBAL, reason=_NODE_WIDE),
+    "max-overall-download-limit": Option(NODE, size(), "0", scope=GLOBAL, reason=_NODE_WIDE),
+    "max-overall-upload-limit": Option(NODE, size(), "0", scope=GLOBAL, reason=_NODE_WIDE),
+    # Torrents and Metalinks
+    "bt-metadata-only": Option(NODE, FLAG, "false"),
+    "bt-save-metadata": Option(NODE, FLAG, "false"),
+    "follow-metalink": Option(NODE, choice("true", "mem", "false"), "true"),
+    "follow-torrent": Option(NODE, choice("true", "mem", "false"), "true"),
+    "metalink-base-uri": Option(NODE, TEXT),
+    "pause-metadata": Option(NODE, FLAG, "false"),
+    "bt-enable-lpd": Option(ARIA2, FLAG, "true"),
+    "bt-exclude-tracker": Option(ARIA2, TEXT),
+    "bt-external-ip": Option(ARIA2, TEXT),
+    "bt-force-encryption": Option(ARIA2, FLAG, "false"),
+    "bt-hash-check-seed": Option(ARIA2, FLAG, "true"),
+    "bt-max-peers": Option(ARIA2, number(), "55"),
+    "bt-min-crypto-level": Option(ARIA2, choice("plain", "arc4"), "plain"),
+    "bt-prioritize-piece": Option(ARIA2, PIECES),
+    "bt-remove-unselected-file": Option(ARIA2, FLAG, "false"),
+    "bt-request-peer-speed-limit": Option(ARIA2, size(), "51200"),
+    "bt-require-crypto": Option(ARIA2, FLAG, "false"),
+    "bt-stop-timeout": Option(ARIA2, number(), "0"),
+    "bt-tracker": Option(ARIA2, TEXT),
+    "bt-tracker-connect-timeout": Option(ARIA2, SECONDS, "60"),
+    "bt-tracker-interval": Option(ARIA2, number(), "0"),
+    "bt-tracker-timeout": Option(ARIA2, SECONDS, "60"),
+    "enable-peer-exchange": Option(ARIA2, FLAG, "true"),
+    "metalink-enable-unique-protocol": Option(ARIA2, FLAG, "true"),
+    "metalink-language": Option(ARIA2, TEXT),
+    "metalink-location": Option(ARIA2, TEXT),
+    "metalink-os": Option(ARIA2, TEXT),
+    "metalink-preferred-protocol": Option(ARIA2, choice("http", "https", "ftp", "none"), "none"),
+    "metalink-version": Option(ARIA2, TEXT),
+    "seed-ratio": Option(ARIA2, DECIMAL, "1.0"),
+    "seed-time": Option(ARIA2, DECIMAL, "0"),
+    # Tuning of the gateway's requests
+    "content-disposition-default-utf8": Option(IGNORED, FLAG, "true"),
+    "enable-http-keep-alive": Option(IGNORED, FLAG, "true"),
+    "enable-http-pipelining": Option(IGNORED, FLAG, "false"),
+    "http-auth-challenge": Option(IGNORED, FLAG, "false"),
+    "use-head": Option(IGNORED, FLAG, "false"),
+    # An FTP server can't connect back through a tunnel, and aria2 would use an open connection for another task's login.
+    "ftp-pasv": Option(IGNORED, FLAG, "true"),
+    "ftp-reuse-connection": Option(IGNORED, FLAG, "false"),
+    # Unsafe or impossible
+    "hash-check-only": Option(REFUSED, FLAG, "false", reason="option_refused.no_file"),
+    "load-cookies": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.cookies"),
+    "certificate": Option(REFUSED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "metalink-file": Option(REFUSED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "private-key": Option(REFUSED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "torrent-file": Option(REFUSED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "async-dns-server": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.network"),
+    "bt-lpd-interface": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.network"),
+    "interface": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.network"),
+    "multiple-interface": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.network"),
+    # Tuning of aria2c's work in the staging folder
+    "allow-piece-length-change": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "always-resume": Option(IGNORED, FLAG, "true", reason=_MANAGED),
+    "bt-load-saved-metadata": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "bt-seed-unverified": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "enable-mmap": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "file-allocation": Option(IGNORED, choice("none", "prealloc", "trunc", "falloc"), "none", reason=_MANAGED),
+    "force-save": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "max-mmap-limit": Option(IGNORED, size(), "9223372036854775807", reason=_MANAGED),
+    "max-resume-failure-tries": Option(IGNORED, number(), "0", reason=_MANAGED),
+    "no-file-allocation-limit": Option(IGNORED, size(), "5242880", reason=_MANAGED),
+    "piece-length": Option(IGNORED, size(1024**2, 1024**3), "1048576", reason=_MANAGED),
+    "remove-control-file": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "rpc-save-upload-metadata": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "save-not-found": Option(IGNORED, FLAG, "true", reason=_MANAGED),
+    # aria2c as a whole. Its own RPC ignores most of these, too, so clients send them without noticing.
+    "async-dns": Option(IGNORED, FLAG, "true", reason=_NODE_WIDE),
+    "no-netrc": Option(IGNORED, FLAG, "true", reason=_LOCAL_FILE),
+    "bt-enable-hook-after-hash-check": Option(IGNORED, FLAG, "true", reason=_PROGRAM),
+    "check-certificate": Option(IGNORED, TEXT, "true", scope=PROCESS, reason="option_refused.certificate"),
+    "on-bt-download-complete": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "on-download-complete": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "on-download-error": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "on-download-pause": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "on-download-start": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "on-download-stop": Option(IGNORED, TEXT, scope=PROCESS, reason=_PROGRAM),
+    "ca-certificate": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "conf-path": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "dht-file-path": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "dht-file-path6": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "input-file": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "log": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "netrc-path": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "rpc-certificate": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "rpc-private-key": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "save-cookies": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "save-session": Option(IGNORED, TEXT, "/dev/null", scope=PROCESS, reason=_LOCAL_FILE),
+    "server-stat-if": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "server-stat-of": Option(IGNORED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
+    "auto-save-interval": Option(IGNORED, TEXT, "1", scope=PROCESS, reason=_NODE_WIDE),
+    "bt-detach-seed-only": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "bt-max-open-files": Option(IGNORED, TEXT, "100", scope=PROCESS, reason=_NODE_WIDE),
+    "console-log-level": Option(IGNORED, TEXT, "notice", scope=PROCESS, reason=_NODE_WIDE),
+    "daemon": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "deferred-input": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "dht-entry-point": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "dht-entry-point6": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "dht-listen-addr6": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "dht-listen-port": Option(IGNORED, TEXT, "6881-6999", scope=PROCESS, reason=_NODE_WIDE),
+    "dht-message-timeout": Option(IGNORED, TEXT, "10", scope=PROCESS, reason=_NODE_WIDE),
+    "disable-ipv6": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "disk-cache": Option(IGNORED, TEXT, "16777216", scope=PROCESS, reason=_NODE_WIDE),
+    "download-result": Option(IGNORED, TEXT, "default", scope=PROCESS, reason=_NODE_WIDE),
+    "dscp": Option(IGNORED, TEXT, "0", scope=PROCESS, reason=_NODE_WIDE),
+    "enable-async-dns6": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "enable-color": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "enable-dht": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "enable-dht6": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "enable-rpc": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "event-poll": Option(IGNORED, TEXT, "epoll", scope=PROCESS, reason=_NODE_WIDE),
+    "force-sequential": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "help": Option(IGNORED, TEXT, "#basic", scope=PROCESS, reason=_NODE_WIDE),
+    "human-readable": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "keep-unfinished-download-result": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "listen-port": Option(IGNORED, TEXT, "6881-6999", scope=PROCESS, reason=_NODE_WIDE),
+    "log-level": Option(IGNORED, TEXT, "debug", scope=PROCESS, reason=_NODE_WIDE),
+    "max-download-result": Option(IGNORED, TEXT, "1000", scope=PROCESS, reason=_NODE_WIDE),
+    "min-tls-version": Option(IGNORED, TEXT, "TLSv1.2", scope=PROCESS, reason=_NODE_WIDE),
+    "no-conf": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "optimize-concurrent-downloads": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "peer-agent": Option(IGNORED, TEXT, "aria2/1.37.0", scope=PROCESS, reason=_NODE_WIDE),
+    "peer-id-prefix": Option(IGNORED, TEXT, "A2-1-37-0-", scope=PROCESS, reason=_NODE_WIDE),
+    "quiet": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "rlimit-nofile": Option(IGNORED, TEXT, "1024", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-allow-origin-all": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-listen-all": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-listen-port": Option(IGNORED, TEXT, "6800", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-max-request-size": Option(IGNORED, TEXT, "2097152", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-passwd": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-secret": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-secure": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "rpc-user": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "save-session-interval": Option(IGNORED, TEXT, "0", scope=PROCESS, reason=_NODE_WIDE),
+    "server-stat-timeout": Option(IGNORED, TEXT, "86400", scope=PROCESS, reason=_NODE_WIDE),
+    "show-console-readout": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "show-files": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "socket-recv-buffer-size": Option(IGNORED, TEXT, "0", scope=PROCESS, reason=_NODE_WIDE),
+    "stderr": Option(IGNORED, TEXT, "false", scope=PROCESS, reason=_NODE_WIDE),
+    "stop": Option(IGNORED, TEXT, "0", scope=PROCESS, reason=_NODE_WIDE),
+    "stop-with-process": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
+    "summary-interval": Option(IGNORED, TEXT, "60", scope=PROCESS, reason=_NODE_WIDE),
+    "truncate-console-readout": Option(IGNORED, TEXT, "true", scope=PROCESS, reason=_NODE_WIDE),
+    "version": Option(IGNORED, TEXT, scope=PROCESS, reason=_NODE_WIDE),
 }
-"""Options that users often try, each with the reason for the error message."""
 
 
 def keeping_page(options: Mapping[str, str]) -> dict[str, str]:

@@ -8,9 +8,11 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import NamedTuple, NoReturn
+from urllib.parse import urljoin
 from xml.parsers import expat
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.task_validation import DIGESTS, SCHEMES
 from ariacluster.domain.torrent import MAX_PATH_CHARS
 from ariacluster.domain.xml_chunks import parse_in_chunks
@@ -111,6 +113,29 @@ def rewrite(data: bytes, names: Sequence[str], links_for: Callable[[MetalinkFile
             parent = ElementTree.SubElement(element, f"{space}verification") if V3 in space else element
             ElementTree.SubElement(parent, f"{space}hash", type=kind).text = digest
     return ElementTree.tostring(root, encoding="unicode").encode()
+
+
+def with_base_uri(data: bytes, options: Mapping[str, str]) -> bytes:
+    """Return the Metalink with its relative links resolved against the option `metalink-base-uri`. Raises `InvalidInput`."""
+    if not (base := options.get("metalink-base-uri")):
+        return data
+    from xml.etree import ElementTree
+
+    try:
+        _Limits(data).check()
+        root = ElementTree.fromstring(data)
+        links = (*root.iterfind(".//{*}url"), *root.iterfind(".//{*}metaurl"))
+        if len(links) * len(base) > MAX_EXPANSION:
+            raise _invalid("metalink.nested")
+        for link in links:
+            if (text := (link.text or "").strip()) and text.partition(":")[0].lower() not in SCHEMES:
+                link.text = urljoin(base, text)
+        resolved = ElementTree.tostring(root, encoding="unicode").encode()
+    except (expat.ExpatError, ElementTree.ParseError, LookupError, ValueError, RecursionError):
+        return data  # `read_metalink` gives the reason
+    if len(resolved) > MAX_DOCUMENT:
+        raise _invalid("metalink.nested")
+    return resolved
 
 
 class _Limits:

@@ -122,7 +122,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         str, Setting("other paths by which aria2 clients know the download folder: /mnt/nas, /data", "text")
     ] = ""
     rpc_options: dict[str, str] = {}
-    """aria2 options that RPC clients have set for all downloads that they add."""
+    """aria2 options that RPC clients have set for all downloads that they add. Their secrets are encrypted."""
 
     @property
     def notify_targets(self) -> list[str]:

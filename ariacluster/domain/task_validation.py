@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain import file_selection
-from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, REFUSED
+from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import (
     MAX_NAME_BYTES,
@@ -22,6 +22,7 @@ from ariacluster.domain.file_names import (
     parse_index_out,
     split_path,
 )
+from ariacluster.domain.parameterized_links import expand_links
 from ariacluster.domain.pasted_links import clean_link, find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
@@ -39,8 +40,8 @@ MAX_SPEC_BYTES = 24 * 1024
 """Limit of the encoded task. With its last failures, it must fit into one log entry (32 KB) when clusters merge."""
 
 MAX_HEADERS = 64
-MAX_HEADER_CHARS = 8_192
-MAX_OPTION_CHARS = 4_096
+MAX_HEADER_CHARS = 16_384
+MAX_OPTION_CHARS = 12_288
 MAX_COPIES = 999
 MAX_ATTEMPTS = 100
 MAX_AHEAD_MS = 10 * 366 * 86_400_000
@@ -57,7 +58,7 @@ DOCUMENTS = (".torrent", *METALINKS)
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """Hash types that every aria2 build supports, with their length in hex digits."""
 
-_HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
+HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
 _PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?:[/?#][!-~]*)?")
 """Fast path: most links match this and need no further checks."""
@@ -92,8 +93,10 @@ def validate_task(
     `not_before`: ms since the epoch, 0 for at once. `max_attempts` None: use the cluster setting. `now`: current time (ms),
     0 if unknown.
     """
-    urls = _cleaned(urls)
     given = dict(options or {})
+    if given.get("parameterized-uri") in ("true", True) and sum(map(len, urls)) <= MAX_RAW_CHARS:
+        urls = expand_links(urls, MAX_URLS)
+    urls = _cleaned(urls)
     if (selected := file_selection.selection_of(urls)) and file_selection.SELECT_FILE not in given:
         given[file_selection.SELECT_FILE] = selected
     out_field = dir_field = ""
@@ -278,10 +281,10 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
     checked = {}
     for key, value in options.items():
         field = f"options.{key}"
-        if key in REFUSED:
-            raise InvalidInput("input.option_refused", reason=REFUSED[key], field=field)
-        if key not in ALLOWED:
+        if key not in OPTIONS:
             raise InvalidInput("input.unknown_option", field=field)
+        if reason := OPTIONS[key].reason:
+            raise InvalidInput("input.option_refused", reason=reason, field=field)
         if isinstance(value, bool):
             value = "true" if value else "false"
         if not isinstance(value, str | int | float):
@@ -300,15 +303,13 @@ def _options(options: Mapping[str, Any]) -> dict[str, str]:
     return checked
 
 
-def shorten_trackers(name: str, value: str) -> str:
+def shorten_trackers(trackers: str, max_chars: int = MAX_OPTION_CHARS) -> str:
     """Cut a list of trackers after the last one that fits."""
-    if name != "bt-tracker" or len(value) <= MAX_OPTION_CHARS:
-        return value
-    return value[: MAX_OPTION_CHARS + 1].rpartition(",")[0]
+    return trackers if len(trackers) <= max_chars else trackers[: max_chars + 1].rpartition(",")[0]
 
 
 def _check_option_value(key: str, text: str, field: str) -> None:
-    known = DOWNLOAD_OPTIONS[key]
+    known = OPTIONS[key].value
     try:
         known.normalize(text)
     except ValueError:
@@ -319,7 +320,7 @@ def _headers(headers: Sequence[str]) -> tuple[str, ...]:
     if len(headers) > MAX_HEADERS:
         raise InvalidInput("input.many_headers", most=MAX_HEADERS, field="headers")
     for position, header in enumerate(headers):
-        if len(header) > MAX_HEADER_CHARS or not _HEADER.fullmatch(header):
+        if len(header) > MAX_HEADER_CHARS or not HEADER.fullmatch(header):
             raise InvalidInput("input.header", field=f"headers[{position}]")
     return tuple(headers)
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ariacluster.domain.aria2_options import ALLOWED, DOWNLOAD_OPTIONS, PROCESS_OPTIONS, REFUSED
+from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import fit
 from ariacluster.domain.pasted_links import find_links, have_same_name
@@ -24,11 +24,6 @@ MAX_REPEATED = 100
 
 MAX_LINE_CHARS = 256 * 1024
 """More than 64 mirrors of the maximum length."""
-
-NEEDED = frozenset({"load-cookies", "dry-run"})
-"""Options without which a download would not be what the user wants. They are not skipped, so that the node refuses them."""
-
-_KNOWN = frozenset({*DOWNLOAD_OPTIONS, *PROCESS_OPTIONS, *REFUSED})
 
 _OPTION = re.compile(r"\s*+([\w-]*)\s*=")
 
@@ -130,7 +125,7 @@ def _is_option(line: str, *, is_first: bool) -> bool:
     found = _OPTION.match(line)
     if line[0] in " \t":
         return found is not None or not find_links(line)
-    return found is not None and (found[1] in _KNOWN or (is_first and not find_links(line)))
+    return found is not None and (found[1] in OPTIONS or (is_first and not find_links(line)))
 
 
 def _option_error(line: str, number: int, *, has_link: bool) -> str:
@@ -178,8 +173,11 @@ def _with_option(entry: InputEntry, key: str, value: str) -> InputEntry:
             pass
         case "header":
             _append(entry.headers, value)
-        case _ if key in ALLOWED or key in NEEDED or (entry.urls and key not in _KNOWN):
-            entry.options[key] = shorten_trackers(key, value)
+        case "bt-tracker":
+            entry.options[key] = shorten_trackers(value)
+        # The node refuses unknown options, and those without which a download would not be what the user wants.
+        case _ if (not option.reason or option.refuses(value)) if (option := OPTIONS.get(key)) else entry.urls:
+            entry.options[key] = value
         case _:
             _append(entry.skipped, key)
     return entry

@@ -19,6 +19,7 @@ from ariacluster.domain.settings import (
     settings_hash,
 )
 from ariacluster.domain.speed_limit import parse_hours
+from ariacluster.domain.task import TaskSpec, spec_size
 from ariacluster.protocol.requests import SettingsPatch
 from ariacluster.time_zones import find_zone
 from ariacluster_node.events.history_query import parse_kind
@@ -28,8 +29,15 @@ from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.traffic_usage import parse_caps
+from ariacluster_node.system.credential_detection import display_option
 
 DEFAULTS = ClusterSettings()
+
+MAX_SETTINGS_BYTES = 31 * 1024
+"""The settings must fit into one log entry, also when clusters merge."""
+
+MAX_RPC_OPTIONS_BYTES = 16 * 1024
+"""Each new task gets a copy, and needs room for its links."""
 
 
 class SettingsService:
@@ -42,7 +50,27 @@ class SettingsService:
     def show(self) -> ClusterSettings:
         """Return the settings without their secrets."""
         settings = self._replica.state.settings
-        return msgspec.structs.replace(settings, notify=" ".join(map(redact_target, settings.notify_targets)))
+        return msgspec.structs.replace(
+            settings,
+            notify=" ".join(map(redact_target, settings.notify_targets)),
+            rpc_options={name: display_option(name, value) for name, value in settings.rpc_options.items()},
+        )
+
+    def rpc_options(self) -> dict[str, str]:
+        """Return the global options of aria2 clients, with their secrets. Not for responses."""
+        return self._credentials.decrypt(TaskSpec(urls=(), options=self._replica.state.settings.rpc_options)).options
+
+    async def change_rpc_options(self, change: Callable[[dict[str, str]], dict[str, str]], **others: int) -> None:
+        """Replace these options by what `change` makes of them, and set other settings in the same command."""
+
+        def command() -> UpdateSettings | None:
+            current = self._replica.state.settings
+            stored = self._credentials.encrypt(TaskSpec(urls=(), options=change(self.rpc_options())))
+            if spec_size(stored) > MAX_RPC_OPTIONS_BYTES:
+                raise InvalidInput("input.large_settings", size=MAX_RPC_OPTIONS_BYTES // 1024)
+            return _update(current, msgspec.structs.replace(current, rpc_options=stored.options, **others))
+
+        await self._replica.change_current(command)
 
     async def change(self, patch: SettingsPatch) -> ClusterSettings:
         """Change the settings in the patch. Committed when this returns. Raises `InvalidInput`."""
@@ -56,10 +84,16 @@ class SettingsService:
             if changed.delivery_rules != current.delivery_rules:
                 for rule in delivery_rules.parse_rules(changed.delivery_rules):
                     delivery_rules.check_target(rule.deliver_to, members, "delivery_rules")
-            return None if changed == current else UpdateSettings(changed, settings_hash(current))
+            return _update(current, changed)
 
         await self._replica.change_current(command)
         return self.show()
+
+
+def _update(current: ClusterSettings, changed: ClusterSettings) -> UpdateSettings | None:
+    if len(msgspec.msgpack.encode(changed)) > MAX_SETTINGS_BYTES:
+        raise InvalidInput("input.large_settings", size=MAX_SETTINGS_BYTES // 1024)
+    return None if changed == current else UpdateSettings(changed, settings_hash(current))
 
 
 def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: CredentialStore) -> ClusterSettings:

@@ -9,7 +9,7 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
 from ariacluster.domain.file_selection import padding_of
-from ariacluster.domain.metalink import read_metalink
+from ariacluster.domain.metalink import read_metalink, with_base_uri
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster_node.storage.interface import StagedFile
@@ -49,6 +49,7 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
 def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
     """Read a document. Raises `InvalidInput` if it can't be used. Call this in a thread."""
     if kind != "torrent":
+        data = with_base_uri(data, options)
         listed = read_metalink(data).files
         names = [file.name for file in listed]
         paths = portable_paths(names, staging_name)

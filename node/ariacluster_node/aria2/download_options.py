@@ -5,14 +5,13 @@ from typing import Any
 
 import msgspec
 
-from ariacluster.domain.aria2_options import KEEP_PAGE, TRUSTED_HOSTS, size
+from ariacluster.domain.aria2_options import ARIA2, OPTIONS, size
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.seeding import wants_seeding
 from ariacluster.domain.task import name_of_url
 from ariacluster.domain.url_parser import split
 from ariacluster_node.aria2.interface import Job
-from ariacluster_node.system.credential_detection import LOGIN_OPTIONS
 
 CONNECTIONS, SPLIT = 16, 8
 """Default limits for the connections of a download: per server, and over all mirrors."""
@@ -24,17 +23,7 @@ IN_ORDER = {"stream-piece-selector": "inorder", "split": "4", "min-split-size": 
 """aria2 drops a connection with its unread bytes after each part, so the parts are large: with 1 MiB, the origin sent 9 % more
 than the file."""
 
-_NOT_FOR_ARIA2 = LOGIN_OPTIONS | {
-    # The gateway makes the requests.
-    "conditional-get", "connect-timeout", "content-disposition-default-utf8", "enable-http-keep-alive",
-    "enable-http-pipelining", "header", "http-accept-gzip", "http-auth-challenge", "http-no-cache", "proxy-method", "referer",
-    "use-head", "user-agent", KEEP_PAGE, TRUSTED_HOSTS,
-    # An FTP server can't connect back through a tunnel, and aria2 would use an open connection for another task's login.
-    "ftp-pasv", "ftp-reuse-connection",
-    # The node names the files and follows documents.
-    "allow-overwrite", "auto-file-renaming", "continue", "index-out", "pause-metadata",
-    "bt-metadata-only", "bt-save-metadata", "follow-torrent", "follow-metalink", "dry-run",
-}  # fmt: skip
+_FOR_ARIA2 = frozenset(name for name, option in OPTIONS.items() if option.handling is ARIA2)
 
 _SEED_ONLY = {
     "bt-seed-unverified": "true", "bt-hash-check-seed": "true", "check-integrity": "false", "remote-time": "false",
@@ -75,9 +64,7 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those that depend on the gateway."""
-    options: dict[str, Any] = {
-        name: value for name, value in job.options.items() if name not in _NOT_FOR_ARIA2 and "-proxy" not in name
-    }
+    options: dict[str, Any] = {name: value for name, value in job.options.items() if name in _FOR_ARIA2}
     if job.in_order:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}

@@ -62,9 +62,11 @@ class CredentialStore:
 
         targets = (target.partition("://") for target in snapshot.settings.notify_targets)
         notify = " ".join(f"{scheme}://{_reencrypt_secret(old, new, secret)}" for scheme, _, secret in targets)
+        defaults = TaskSpec(urls=(), options=snapshot.settings.rpc_options)
+        defaults = credential_detection.map_secrets(defaults, lambda secret: _reencrypt_secret(old, new, secret))
         return msgspec.structs.replace(
             snapshot,
-            settings=msgspec.structs.replace(snapshot.settings, notify=notify),
+            settings=msgspec.structs.replace(snapshot.settings, notify=notify, rpc_options=defaults.options),
             tasks={task_id: reencrypt_task(task, old, new) for task_id, task in snapshot.tasks.items()},
         )
 

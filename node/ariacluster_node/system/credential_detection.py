@@ -6,6 +6,7 @@ was submitted, and goes only to the servers and by the route that it was entered
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 
 import msgspec
 
@@ -48,7 +49,17 @@ PUBLIC_HEADERS = frozenset(
 LOGIN_OPTIONS = frozenset({"http-user", "http-passwd", "ftp-user", "ftp-passwd"})
 
 ROUTE_OPTIONS = frozenset(
-    {"all-proxy", "http-proxy", "https-proxy", "ftp-proxy", "no-proxy", "ssh-host-key-md", "bt-tracker", TRUSTED_HOSTS}
+    {
+        "all-proxy",
+        "http-proxy",
+        "https-proxy",
+        "ftp-proxy",
+        "no-proxy",
+        "ssh-host-key-md",
+        "bt-tracker",
+        "metalink-base-uri",
+        TRUSTED_HOSTS,
+    }
 )
 """Options that decide which other machines can read a request. An empty one counts, too: it replaces that of the node.
 Tasks can't set `check-certificate`."""
@@ -77,16 +88,21 @@ def _may_have_secrets(url: str) -> bool:
 
 def _option(key: str, value: str, change: NamedChange) -> str:
     if key == "header":
-        return _header(value, change)
+        return "\n".join(_header(line, change) for line in value.split("\n"))
     if key.endswith("-passwd") or (key.endswith("-user") and _is_token(value)):
         return change(key, value)
     if key.endswith("-proxy"):
         return _login(value, change, key, _LOGIN_OF_PROXY)
-    if key == "referer":
+    if key in ("referer", "metalink-base-uri"):
         return _url(value, change, key)
-    if key in ("bt-tracker", "bt-exclude-tracker"):
+    if key in ("bt-tracker", "bt-exclude-tracker") and _has_private_tracker(value):
         return ",".join(_tracker(url, change) for url in value.split(","))
     return value
+
+
+@lru_cache(maxsize=16)  # a global option gives all tasks the same hundreds of trackers
+def _has_private_tracker(trackers: str) -> bool:
+    return any(_tracker(url, _hide) != url for url in trackers.split(","))
 
 
 def _header(header: str, change: NamedChange) -> str:
@@ -192,6 +208,14 @@ def display_option(option: str, value: str) -> str:
     return _option(option, value, _hide)
 
 
+def restore_headers(headers: Sequence[str], known: Sequence[str]) -> list[str]:
+    """Return the headers with each redacted one replaced by the known header that it stands for."""
+    originals: dict[str, list[str]] = {}
+    for header in known:
+        originals.setdefault(display_option("header", header), []).append(header)
+    return [originals[header].pop(0) if originals.get(header) else header for header in headers]
+
+
 def redact_url(url: str) -> str:
     """Return the URL without its password, tokens, signatures and the passkeys of trackers."""
     return _url(url, _hide) if _may_have_secrets(url) else url
@@ -264,8 +288,8 @@ def public_headers(headers: Sequence[str]) -> tuple[str, ...]:
 def public_options(options: Mapping[str, str]) -> dict[str, str]:
     """Return the options as they apply to any server. Proxies and trackers keep their own secrets."""
     public = {key: value for key, value in options.items() if key not in LOGIN_OPTIONS and key != "header"}
-    if "header" in options and (headers := public_headers([options["header"]])):
-        public["header"] = headers[0]
+    if "header" in options and (headers := public_headers(options["header"].split("\n"))):
+        public["header"] = "\n".join(headers)
     if "referer" in options:
         public["referer"] = public_link(options["referer"])
     return public

@@ -41,7 +41,12 @@ from ariacluster_node.state.file_commands import MAX_SOURCES
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import finish_in_thread
-from ariacluster_node.system.credential_detection import check_inherited, with_links, with_trusted_hosts
+from ariacluster_node.system.credential_detection import (
+    check_inherited,
+    restore_headers,
+    with_links,
+    with_trusted_hosts,
+)
 from ariacluster_node.system.response_budget import ResponseBudget
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.uploads import Documents
@@ -342,6 +347,10 @@ class Submissions:
         for name in SPEC_FIELDS:
             if (value := getattr(patch, name)) is not UNSET:
                 options[name] = _merged(options[name], value) if isinstance(value, dict) else value
+        if patch.headers is not UNSET:
+            options["headers"] = restore_headers(
+                patch.headers, (*old.options.get("header", "").splitlines(), *old.headers)
+            )
         if patch.not_before is not UNSET:
             options["not_before"] = _to_ms(patch.not_before)
         if patch.deliver_to is not UNSET:
@@ -358,7 +367,7 @@ class Submissions:
         spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, rpc=old.rpc)
         entered = TaskSpec(
             urls=(),
-            headers=() if patch.headers is UNSET else spec.headers,
+            headers=() if patch.headers is UNSET else tuple(patch.headers),
             options={key: value for key, value in spec.options.items() if key in (patch.options or ())},
         )
         return msgspec.structs.replace(self._encrypt(spec, task, entered), urls=task.spec.urls)

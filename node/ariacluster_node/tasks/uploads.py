@@ -13,7 +13,7 @@ import structlog
 
 from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
-from ariacluster.domain.metalink import read_metalink
+from ariacluster.domain.metalink import read_metalink, with_base_uri
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, digest_of
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
@@ -246,7 +246,7 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
         links = [*torrent.web_seeds]
         has_passkey = any(redact_tracker(url) != url for tier in torrent.trackers for url in tier)
     else:
-        files = read_metalink(data).files
+        files = read_metalink(with_base_uri(data, options)).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
         links, has_passkey = [url for file in files for url in file.urls], False
     size = file_selection.selected_size(lengths, options)
