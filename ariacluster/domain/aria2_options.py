@@ -152,8 +152,6 @@ OPTIONS: dict[str, Option] = {
     # Files and their names
     "allow-overwrite": Option(NODE, FLAG, "false"),
     "auto-file-renaming": Option(NODE, FLAG, "true"),
-    "conditional-get": Option(NODE, FLAG, "false"),
-    "continue": Option(NODE, FLAG, "false"),
     "dry-run": Option(NODE, FLAG, "false"),
     "parameterized-uri": Option(NODE, FLAG, "false"),
     "index-out": Option(NODE, INDEXED_PATH, scope=SINGLE),
@@ -251,6 +249,7 @@ OPTIONS: dict[str, Option] = {
     "ftp-pasv": Option(IGNORED, FLAG, "true"),
     "ftp-reuse-connection": Option(IGNORED, FLAG, "false"),
     # Unsafe or impossible
+    "conditional-get": Option(REFUSED, FLAG, "false", reason="option_refused.conditional"),
     "hash-check-only": Option(REFUSED, FLAG, "false", reason="option_refused.no_file"),
     "load-cookies": Option(REFUSED, TEXT, scope=PROCESS, reason="option_refused.cookies"),
     "certificate": Option(REFUSED, TEXT, scope=PROCESS, reason=_LOCAL_FILE),
@@ -266,6 +265,7 @@ OPTIONS: dict[str, Option] = {
     "always-resume": Option(IGNORED, FLAG, "true", reason=_MANAGED),
     "bt-load-saved-metadata": Option(IGNORED, FLAG, "false", reason=_MANAGED),
     "bt-seed-unverified": Option(IGNORED, FLAG, "false", reason=_MANAGED),
+    "continue": Option(IGNORED, FLAG, "true", reason=_MANAGED),
     "enable-mmap": Option(IGNORED, FLAG, "false", reason=_MANAGED),
     "file-allocation": Option(IGNORED, choice("none", "prealloc", "trunc", "falloc"), "none", reason=_MANAGED),
     "force-save": Option(IGNORED, FLAG, "false", reason=_MANAGED),

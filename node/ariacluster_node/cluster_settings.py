@@ -65,7 +65,13 @@ class SettingsService:
 
         def command() -> UpdateSettings | None:
             current = self._replica.state.settings
-            stored = self._credentials.encrypt(TaskSpec(urls=(), options=change(self.rpc_options())))
+            try:
+                options = self.rpc_options()
+            except InvalidInput:  # new downloads fail until these secrets are gone
+                options = {
+                    name: value for name, value in current.rpc_options.items() if display_option(name, value) == value
+                }
+            stored = self._credentials.encrypt(TaskSpec(urls=(), options=change(options)))
             if spec_size(stored) > MAX_RPC_OPTIONS_BYTES:
                 raise InvalidInput("input.large_settings", size=MAX_RPC_OPTIONS_BYTES // 1024)
             return _update(current, msgspec.structs.replace(current, rpc_options=stored.options, **others))

@@ -8,6 +8,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
@@ -20,6 +21,7 @@ from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
 from ariacluster_node.aria2_rpc.client_paths import path_fields
 from ariacluster_node.aria2_rpc.errors import RpcError, RpcUnavailable
+from ariacluster_node.aria2_rpc.global_options import GlobalOptions
 from ariacluster_node.aria2_rpc.secret import Secret
 from ariacluster_node.aria2_rpc.task_lists import MAX_STOPPED, TaskLists, is_active
 from ariacluster_node.aria2_rpc.tell_status import (
@@ -66,6 +68,9 @@ CHANGE_ALL_COST = 2_000
 
 MAX_KEYS, MAX_KEY_CHARS = 100, 32
 """aria2 has fewer and shorter keys. Lists are cached by their keys."""
+
+_IS_ADMIN = ContextVar("is_admin", default=False)
+"""Whether the sender of the current call may change the global options."""
 
 
 class Parameter(NamedTuple):
@@ -140,7 +145,7 @@ class Aria2Methods:
         self._replica = services.replica
         self._lists = lists
         self._status_reader = status_reader
-        self._global_options = aria2_options.GlobalOptions(services.replica)
+        self._global_options = GlobalOptions(services)
         self._secret = Secret(secret)
         self._has_secret = bool(secret)
         self.turn = asyncio.Lock()
@@ -201,6 +206,7 @@ class Aria2Methods:
         is_public = name.startswith("system.")
         principal = Principal(None) if is_public else self._identify(token.removeprefix(TOKEN), caller)
         caller.act_as(principal)
+        _IS_ADMIN.set(principal.scope == "admin")
         method = self.methods.get(name)
         if method is None:
             raise RpcError(f"No such method: {name}")
@@ -273,18 +279,19 @@ class Aria2Methods:
     async def _add(self, options: Mapping[str, Any] | None, position: int | None, **source: Any) -> str:
         if position is not None and position < 0:
             raise RpcError("Position must be greater than or equal to 0.")
-        wanted = aria2_options.normalized(options or {}, aria2_options.DOWNLOAD)
+        wanted = aria2_options.normalized(options or {})
         task_id = wanted.get("gid", "") or secrets.token_hex(8)
         if not re.fullmatch("[0-9a-fA-F]{16}", task_id) or task_id.lower() in self._replica.state.tasks:
             raise RpcError("No URI to download.")
         if task_id.lower() in self._replica.state.removed_ids:
             raise RpcError(f"GID {task_id} was used before. Choose another one.")
-        if repeats := await self._find_repeated(source.get("urls", []), wanted):
+        urls: list[str] = source.get("urls", [])
+        if repeats := await self._find_repeated(urls, wanted):
             request = self._services.submissions.request_of(repeats)
-            source["urls"], wanted = list(request.urls), aria2_options.restore_secrets(wanted, request)
-        is_document = "urls" not in source or any(map(task_validation.is_document, source["urls"]))
-        fields = aria2_options.task_fields(self._global_options.stored | wanted, is_document=is_document)
-        fields["options"] = {name: value for name, value in fields["options"].items() if value is not None}
+            urls[:], wanted = aria2_options.restore_secrets(urls, wanted, repeats, request)
+        is_document = not urls or any(map(task_validation.is_document, urls))
+        merged = self._global_options.add_to(wanted, urls, is_admin=_IS_ADMIN.get(), is_retry=repeats is not None)
+        fields = aria2_options.task_fields(merged, has_checksums=not urls or urls[0].startswith("magnet:"))
         place, paths = path_fields(wanted, self._replica.state, is_document=is_document)
         create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)
         try:
@@ -302,12 +309,19 @@ class Aria2Methods:
         return task_id.lower()
 
     async def _find_repeated(self, urls: list[str], options: Mapping[str, str]) -> Task | None:
-        """Return the stopped download whose secrets a client asks for: it knows only their redacted form."""
-        if urls and any(aria2_options.REDACTED in text for text in (*urls, *options.values())):
-            for task in await self._lists.stopped(-1, MAX_STOPPED):
-                if [redact_url(url) for url in task.spec.urls] == urls:
-                    return task
-        return None
+        """Return the download whose secrets a client asks for: it knows only their placeholders."""
+        if task_id := aria2_options.repeated_id(urls, options):
+            if task_id not in self._replica.state.tasks:
+                raise RpcError(f"GID {task_id} was removed with its secrets. Enter the link and the secrets again.")
+            return self._replica.state.tasks[task_id]
+        if not any(aria2_options.REDACTED in url for url in urls):
+            return None
+        # The REST API and the web app show links without the id.
+        stopped = await self._lists.stopped(-1, MAX_STOPPED)
+        found = [task for task in stopped if [redact_url(url) for url in task.spec.urls] == urls]
+        if len({task.spec.urls for task in found}) > 1:
+            raise RpcError("Several downloads have a link that is shown like this. Enter the whole link.")
+        return found[0] if found else None
 
     # -- control -----------------------------------------------------------------------------------------------
 
@@ -386,7 +400,7 @@ class Aria2Methods:
         if file_number > 1:
             raise RpcError("fileIndex is out of range")
         old = list(self._services.submissions.request_of(task).urls)
-        kept, shown = list(old), [redact_url(url) for url in old]
+        kept, shown = list(old), aria2_options.shown_urls(task)
         for url in remove:
             if url in kept or url in shown:
                 place = (kept if url in kept else shown).index(url)
@@ -458,15 +472,14 @@ class Aria2Methods:
 
     async def _get_option(self, gid: str) -> dict[str, str]:
         task = self._find(gid)
-        defaults = self._global_options.show()
-        return {name: defaults[name] for name in aria2_options.DEFAULTS} | aria2_options.options_of(task)
+        return aria2_options.options_of(task)
 
     async def _change_option(self, gid: str, options: Mapping[str, Any]) -> str:
         task = self._find(gid)
         if task.state in FINAL and not task.seeding:
             raise RpcError(f"Cannot change option for GID#{task.id}")
-        wanted, is_document = aria2_options.normalized(options, aria2_options.DOWNLOAD), is_document_link(task)
-        fields = aria2_options.task_fields(wanted, is_document=is_document)
+        wanted, is_document = aria2_options.normalized(options), is_document_link(task)
+        fields = aria2_options.patch_fields(wanted, task, has_checksums=is_document)
         place, paths = path_fields(wanted, self._replica.state, task, is_document=is_document)
         await self._services.submissions.edit(task.id, TaskPatch(**fields, **place), paths)
         return "OK"
@@ -475,7 +488,7 @@ class Aria2Methods:
         return self._global_options.show()
 
     async def _change_global_option(self, options: Mapping[str, Any]) -> str:
-        await self._global_options.change(aria2_options.normalized(options, aria2_options.GLOBAL))
+        await self._global_options.change(aria2_options.normalized(options))
         return "OK"
 
     # -- the rest ----------------------------------------------------------------------------------------------

@@ -254,6 +254,8 @@ def _import_cluster(state: ClusterState, command: ImportCluster, at: int) -> Out
     state.merged_clusters = state.merged_clusters | {command.cluster: False}
     settings = merge_rules.combine_settings(state.settings, command.settings)
     if command.last_event is None:
+        if state.lock:  # anybody may have set a proxy in the other cluster
+            settings = msgspec.structs.replace(settings, rpc_options=state.settings.rpc_options)
         state.note(Kind.CLUSTER_IMPORTED, detail=command.cluster)
         return _update_settings(state, UpdateSettings(settings), at)
     state.history = state.history.shifted(max(0, min(command.last_event, 2**52 - state.history.seq)))

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.aria2_options import ALLOWED, REFUSED
+from ariacluster.domain.aria2_options import OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import Priority, TaskSpec
 
@@ -91,7 +91,11 @@ def check(**fields: Any) -> TaskSpec:
         ({"dir": ".ariacluster/x"}, "dir"),
         ({"dir": "x/.ariacluster"}, "dir"),
         # options
-        *(({"options": {name: "x"}}, f"options.{name}") for name in sorted(REFUSED)),
+        *(
+            ({"options": {name: "x"}}, f"options.{name}")
+            for name, one in OPTIONS.items()
+            if one.reason and name not in ("dir", "out")
+        ),
         ({"options": {"no-such-thing": "1"}}, "options.no-such-thing"),
         ({"options": {"": "1"}}, "options."),
         ({"options": {"Split": "1"}}, "options.Split"),
@@ -328,7 +332,7 @@ odd = st.one_of(
 texts = st.lists(odd, max_size=8).map("".join)
 plain = st.none() | st.booleans() | st.integers() | st.floats() | texts
 values = plain | st.lists(plain, max_size=2) | st.dictionaries(texts, plain, max_size=2)
-names = st.one_of(st.sampled_from([*sorted(ALLOWED), *sorted(REFUSED), "out", "dir", "tags"]), texts)
+names = st.one_of(st.sampled_from([*OPTIONS, "tags"]), texts)
 ROOT = Path(tempfile.gettempdir()).resolve() / "downloads"
 
 
