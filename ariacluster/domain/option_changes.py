@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from contextlib import suppress
 
-from ariacluster.domain.aria2_options import DOWNLOAD_OPTIONS
+from ariacluster.domain.aria2_options import OPTIONS
 
 DEFAULTS = {
     "bt-max-peers": "55",
@@ -50,5 +50,5 @@ def have_same_files(one: Mapping[str, str], other: Mapping[str, str]) -> bool:
 
 def _normalized(name: str, value: str) -> str:
     with suppress(KeyError, ValueError):
-        return DOWNLOAD_OPTIONS[name].normalize(value)
+        return OPTIONS[name].value.normalize(value)
     return value
