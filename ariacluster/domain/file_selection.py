@@ -95,7 +95,8 @@ def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
 def padding_of(files: Sequence[TorrentFile], options: Mapping[str, str]) -> tuple[frozenset[int], int]:
     """Return the indices (from 1) of a torrent's padding files, and the total size of the selected ones."""
     indices = frozenset(index for index, file in enumerate(files, 1) if file.padding)
-    return indices, selected_size([file.length if file.padding else 0 for file in files], options)
+    selected = selected_numbers(options, len(files))
+    return indices, sum(files[index - 1].length for index in indices if index in selected)
 
 
 def same_selection(options: Mapping[str, str], others: Mapping[str, str]) -> bool:

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from ariacluster.domain.url_parser import PORTS, decoded, fields, split
+from ariacluster.domain.url_parser import PORTS, decoded, fields, info_hash_of, split
 
 MAX_DOCUMENT = 15 * 1024 * 1024
 """Bytes. The largest torrents have a few MB, and aria2 refuses larger Metalinks ("Maximum length exceeded")."""
@@ -109,7 +109,8 @@ TRANSITIONS: dict[str, Transition] = {
         frozenset({TaskState.DELIVERING}), TaskState.COMPLETED, "the files are on the nodes that `deliver_to` names"
     ),
     "fail": Transition(frozenset({Q, D}), TaskState.FAILED, "another attempt would not help"),
-    "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it"),
+    "reject": Transition(frozenset({P, Q, D, TaskState.PAUSED}), TaskState.FAILED, "another task has the same torrent"),
+    "pause": Transition(frozenset({P, Q, D}), TaskState.PAUSED, "a user paused it, or `pause-metadata` did"),
     "resume": Transition(frozenset({TaskState.PAUSED}), P, "a user resumed it"),
     "retry": Transition(frozenset({TaskState.FAILED, TaskState.CANCELED}), P, "a user retried it"),
     "redeliver": Transition(
@@ -239,7 +240,7 @@ class FileEntry(msgspec.Struct, frozen=True, gc=False):
 class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The files that the attempt number `attempt` has downloaded. `files` lists at most `MAX_FILES` of them, with the paths
     that they have if no disk objects; `file_count` counts all. `manifest`: the id of their full description, which lies in
-    each folder that has a copy."""
+    each folder that has a copy. A dry run has no files and no copies, and `total_bytes` is the size on the server."""
 
     total_bytes: int
     file_count: int
@@ -402,6 +403,19 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return document if document and document.kind == "torrent" else None
 
     @property
+    def info_hash(self) -> str:
+        """That of its torrent or magnet link, in hex; else empty."""
+        if document := self.spec.document or self.linked_document:
+            return document.info_hash
+        link = self.spec.urls[0] if self.spec.urls else ""
+        return info_hash_of(link) if link[:7].lower() == "magnet:" else ""
+
+    @property
+    def is_dry_run(self) -> bool:
+        """Whether it has completed without any file, because of `dry-run` or `bt-metadata-only`."""
+        return self.result is not None and not self.result.file_count
+
+    @property
     def holder(self) -> str | None:
         """The node from which the assigned node must fetch the partial data first, if any."""
         return self.data_node if self.state in ASSIGNED and self.data_node != self.node else None
@@ -431,11 +445,13 @@ _PLAIN = re.compile(r"(?:https?|s?ftp)://[A-Za-z0-9.-]+/(?:[A-Za-z0-9_~.,+/-]*/)
 
 
 def name_of(task: Task) -> str:
-    """Return the display name: the downloaded file or folder, else the requested name, else the name in the first
-    link."""
+    """Return the display name: the downloaded file or folder, else that of the torrent, else the requested name, else
+    the name in the first link."""
     if files := task.files_in():
         depth = task.spec.dir.count("/") + 1 if task.spec.dir else 0
         return files[0].path.split("/")[: depth + 1][-1]
+    if torrent := task.torrent:
+        return torrent.name
     if task.spec.out:
         return task.spec.out
     if task.spec.document is not None:

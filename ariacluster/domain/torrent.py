@@ -5,7 +5,7 @@ The largest accepted torrent takes a tenth of a second: call this in a thread.
 
 import hashlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
 from typing import NamedTuple, TypeAlias
 from urllib.parse import quote
@@ -46,6 +46,9 @@ _STRING_BYTES = 64
 MAX_TRACKERS = 100
 """Tiers of trackers that are read; aria2 reads them all, but nobody looks at more."""
 
+_PEERS = b"x.pe"
+"""No standard key holds the peers of a magnet link, so this one has the name of the link's field (BEP 9)."""
+
 _FLOAT = re.compile(rb"i[0-9]+\.[0-9E+-]+e")
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -81,6 +84,8 @@ class Torrent(NamedTuple):
     comment: str = ""
     trackers: tuple[tuple[str, ...], ...] = ()
     web_seeds: tuple[str, ...] = ()
+    peers: tuple[str, ...] | None = None
+    """Those that its magnet link names, as `host:port`. None if it was not made from a magnet link."""
 
 
 def read_torrent(data: bytes) -> Torrent:
@@ -116,6 +121,7 @@ def read_torrent(data: bytes) -> Torrent:
         comment=comment.decode(errors="replace")[:1000] if isinstance(comment, bytes) else "",
         trackers=_trackers(top),
         web_seeds=web_seeds,
+        peers=_urls(top[_PEERS]) if _PEERS in top else None,
     )
 
 
@@ -163,7 +169,7 @@ def _trackers(top: dict[bytes, Value]) -> tuple[tuple[str, ...], ...]:
     return tuple(tier for tier in found if tier)
 
 
-def with_links(data: bytes, change: Callable[[str], str]) -> bytes:
+def with_links(data: bytes, change: Callable[[str], str], first_tracker: str = "") -> bytes:
     """Return the torrent with other links to trackers and web seeds. Its info hash stays the same. Raises `InvalidInput`."""
 
     def changed(value: Value) -> bytes:
@@ -177,7 +183,26 @@ def with_links(data: bytes, change: Callable[[str], str]) -> bytes:
     if not isinstance(top := reader.read(), dict):
         raise _invalid("torrent.no_info")
     links = {key: changed(top[key]) for key in (b"announce", b"announce-list", b"url-list") if key in top}
+    if first_tracker:
+        tiers = links[b"announce-list"][1:-1] if isinstance(top.get(b"announce-list"), list) else b""
+        links[b"announce-list"] = b"l%b%be" % (_encode_list([first_tracker]), tiers)
     return _encode_dictionary({key: data[span] for key, span in reader.spans.items()} | links)
+
+
+def with_sources(
+    data: bytes, trackers: Sequence[str], web_seeds: Sequence[str] = (), peers: Sequence[str] | None = None
+) -> bytes:
+    """Return a torrent that has only the `info` of this one, and these sources. Raises `InvalidInput`."""
+    reader = Bencode(data)
+    reader.read()
+    values = {key: data[span] for key, span in reader.spans.items() if key == b"info"}
+    if trackers:
+        values[b"announce-list"] = b"l%be" % b"".join(_encode_list([url]) for url in trackers)
+    if web_seeds:
+        values[b"url-list"] = _encode_list(web_seeds)
+    if peers is not None:
+        values[_PEERS] = _encode_list(peers)
+    return _encode_dictionary(values)
 
 
 def add_web_seeds(data: bytes, urls: list[str]) -> bytes:
@@ -194,6 +219,10 @@ def add_web_seeds(data: bytes, urls: list[str]) -> bytes:
 def _encode_dictionary(values: dict[bytes, bytes]) -> bytes:
     """Join values that are already encoded."""
     return b"d%be" % b"".join(_encode_string(key) + value for key, value in sorted(values.items()))
+
+
+def _encode_list(texts: Sequence[str]) -> bytes:
+    return b"l%be" % b"".join(_encode_string(text.encode()) for text in texts)
 
 
 def _encode_string(text: bytes) -> bytes:

@@ -57,10 +57,8 @@ def command_line(flags: Aria2Flags, *, data: Path, secret_file: Path, rpc_port: 
         "--min-split-size=1M",
         # torrents and Metalinks
         "--follow-torrent=false",  # `linked_documents` does it: aria2 computes a wrong info hash for hybrids (version 1 and 2)
-        "--bt-save-metadata=true",
         # A player needs these first. Setting it only for a reader would restart the torrent, which loses its peers.
         "--bt-prioritize-piece=head=6M,tail=2M",
-        "--pause-metadata=true",  # until padding is deselected, see `linked_documents`
         "--follow-metalink=false",  # their mirrors must get the gateway's addresses first
         "--seed-time=0",
         f"--enable-dht={_format_bool(flags.dht)}",

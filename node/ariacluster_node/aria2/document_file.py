@@ -8,7 +8,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge
 from ariacluster.domain.file_names import logical_paths, parse_index_out, portable_paths, staging_name
-from ariacluster.domain.file_selection import padding_of
+from ariacluster.domain.file_selection import padding_of, selected_numbers
 from ariacluster.domain.metalink import read_metalink, with_base_uri
 from ariacluster.domain.task import MAX_DOCUMENT
 from ariacluster.domain.torrent import Torrent, read_torrent
@@ -44,6 +44,10 @@ class DocumentFile(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of padding among the selected files."""
     padding_seeds: Mapping[int, int] = {}
     """Sizes of the padding files, if the torrent has web seeds."""
+    size: int = 0
+    """Bytes of the selected files of a torrent, without padding. As in aria2, numbers that it doesn't have are ignored."""
+    peers: tuple[str, ...] | None = None
+    """See `Torrent`."""
 
 
 def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
@@ -78,6 +82,8 @@ def file_of(kind: str, data: bytes, options: Mapping[str, str]) -> DocumentFile:
         ),
         padding=padding,
         padding_size=size,
+        size=sum(torrent.files[number - 1].length for number in selected_numbers(options, len(files))) - size,
+        peers=torrent.peers,
         padding_seeds={number: torrent.files[number - 1].length for number in padding if torrent.web_seeds},
     )
 

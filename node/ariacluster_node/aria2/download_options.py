@@ -61,6 +61,14 @@ class Aria2Job(Job, frozen=True, kw_only=True):
     def is_magnet(self) -> bool:
         return any(url.startswith("magnet:") for url in self.urls)
 
+    def is_set(self, option: str) -> bool:
+        return self.options.get(option) == "true"
+
+    def follows(self, kind: str) -> bool:
+        """Return whether the job wants the content of a `torrent` or `metalink` behind a URL, and not that file itself, to
+        which a checksum would refer."""
+        return self.checksum is None and self.options.get(f"follow-{kind}") != "false" and not self.is_set("dry-run")
+
 
 def options_of(job: Aria2Job) -> dict[str, Any]:
     """Return the options that start a job, except those that depend on the gateway."""
@@ -68,6 +76,10 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.in_order:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
+    if job.is_set("dry-run"):
+        options["dry-run"] = "true"
+    if job.is_magnet:
+        options |= {"bt-metadata-only": "true", "bt-save-metadata": "true"}  # see `linked_documents`
     if job.document and job.document.moved:
         paths = ((number, job.document.files[number - 1].path) for number in sorted(job.document.moved))
         # aria2 strips spaces from the value, so without the dot, a folder called " .." would lead outside.

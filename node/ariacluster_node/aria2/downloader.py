@@ -18,8 +18,16 @@ from ariacluster_node.aria2.command_line import Aria2Flags, global_options
 from ariacluster_node.aria2.download_options import Aria2Job, should_seed, speed_option, unusable_name
 from ariacluster_node.aria2.file_lists import adapt_to_disk, prepare_seeding, running_files
 from ariacluster_node.aria2.gateway_jobs import GatewayJob
-from ariacluster_node.aria2.interface import Aria2Limits, Aria2Totals, Detail, DetailFile, Download, Job
-from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, continue_magnet, fault_of_empty
+from ariacluster_node.aria2.interface import (
+    Aria2Limits,
+    Aria2Totals,
+    Detail,
+    DetailFile,
+    Download,
+    FetchedDocument,
+    Job,
+)
+from ariacluster_node.aria2.linked_documents import Ended, Fault, check_completed, fault_of_empty
 from ariacluster_node.aria2.process import Aria2Process, Aria2Supervisor, SupervisorTimings
 from ariacluster_node.aria2.rpc import Call, Refused, Rpc
 from ariacluster_node.aria2.status import KEYS, Entry, detail_of, entries, families, fold, member_files
@@ -87,6 +95,8 @@ class _Running:
     speed_limit: int
     split: frozenset[str] = frozenset()
     files: tuple[StagedFile, ...] = ()
+    fetched: FetchedDocument | None = None
+    is_dry: bool = False
 
     @property
     def plain_file(self) -> StagedFile | None:
@@ -128,7 +138,7 @@ class Aria2Downloader:
         self._known_gids: set[str] = set()
         """GIDs that this aria2c may have; there is no need to look for others."""
         self._ended: dict[str, Entry] = {}
-        """Stopped downloads without parent or children, as of the last poll."""
+        """Stopped downloads that are a whole job, as of the last poll."""
         self._callbacks: list[Callable[[], None]] = []
         self._timings = timings or SupervisorTimings()
         self._needed_at = 0.0
@@ -158,7 +168,9 @@ class Aria2Downloader:
     async def _start_all(self, jobs: Sequence[Aria2Job]) -> list[AriaClusterError | None]:
         # The mirrors of a document may need the cookies that came with it.
         sessions = {
-            job.gid: self._running[job.gid].gateway.session for job in jobs if job.depth and job.gid in self._running
+            job.gid: old.gateway.session
+            for job in jobs
+            if (old := self._running.get(job.gid)) and (job.depth or old.fetched)
         }
         errors = dict(zip([job.gid for job in jobs], await self.remove_all([job.gid for job in jobs]), strict=True))
         startable = [self._register(job, sessions.get(job.gid)) for job in jobs if errors[job.gid] is None]
@@ -217,7 +229,7 @@ class Aria2Downloader:
         return [answer]
 
     async def remove_all(self, gids: Sequence[str]) -> list[AriaClusterError | None]:
-        """Remove stopped downloads without children in one call, and the others step by step."""
+        """Remove single stopped downloads in one call, and the others step by step."""
         remaining = {gid for gid in gids if gid in self._known_gids}
         error: AriaClusterError | None = None
         try:
@@ -245,7 +257,7 @@ class Aria2Downloader:
         return {gid for gid, answer in zip(gids, answers, strict=True) if answer == _OK}
 
     async def _remove_families(self, gids: set[str]) -> set[str]:
-        """Remove downloads with their children, and return those that aria2 still has."""
+        """Remove all downloads of these jobs, and return those that aria2 still has."""
         began = time.monotonic()
         remaining = gids
         while True:
@@ -253,7 +265,7 @@ class Aria2Downloader:
             remaining = {gid for gid in remaining if gid in found}
             if not remaining or (waited := time.monotonic() - began) > _REMOVE_TIMEOUT_S:
                 return remaining
-            # A rejected call means that the download has changed or has a new child. The next round handles it.
+            # A rejected call means that the download has changed. The next round handles it.
             await self._supervisor.rpc.multicall(
                 [_removal_call(entry, may_announce=waited < _ANNOUNCE_S) for gid in remaining for entry in found[gid]]
             )
@@ -289,12 +301,11 @@ class Aria2Downloader:
             upload_speed=int(_unless_refused(stat)["uploadSpeed"]),
         )
         found = families(entries(map(_unless_refused, lists)), self._metalink_gids())
-        await self._continue_magnets(found)
         self._known_gids.update(found)
         self._ended = {
             gid: entry
             for gid, (entry, *others) in found.items()
-            if not others and not entry.followed_by and entry.gid == gid and entry.status in _ENDED
+            if not others and entry.gid == gid and entry.status in _ENDED
         }
         downloads = {}
         for root, family in found.items():
@@ -319,15 +330,6 @@ class Aria2Downloader:
             if gid not in self._broken:
                 log.exception("download not understood", task=gid)
             self._broken[gid] = Download(gid=gid, status="error", error_code=IO_ERROR, error_message=explain(error))
-
-    async def _continue_magnets(self, found: dict[str, list[Entry]]) -> None:
-        """Start the torrents that aria2 has found behind magnet links."""
-        for gid, family in found.items():
-            for at, entry in enumerate(family):
-                if entry.status == "paused" and (running := self._running.get(gid)) and running.job.is_magnet:
-                    running.job, calls = await continue_magnet(running.job, entry)
-                    await self._supervisor.rpc.multicall(calls)
-                    family[at] = replace(entry, status="waiting")
 
     async def _add_connections(self, downloads: Iterable[Download]) -> None:
         calls = []
@@ -417,13 +419,19 @@ class Aria2Downloader:
         download = fold(gid, family)
         if (running := self._running.get(gid)) is None:
             return replace(download, seeding=False)
+        if running.fetched:
+            return Download(gid=gid, status="paused", fetched=running.fetched)
+        if running.is_dry:
+            return Download(gid=gid, status="complete", total=download.total, is_dry=True)
+        if running.job.is_magnet or running.job.is_set("dry-run"):  # no content is on its way
+            download = replace(download, total=0, completed=0, seeding=False)
         job, gateway, steering = running.job, running.gateway, running.gateway.steering
         # With this option, aria2 would give up a connection that waits for a reader's.
         steering.speed = 0 if speed_option(job, "lowest-speed-limit") else download.speed
         steering.size = download.total
         if job.connections:  # the server has a limit, and aria2 may use all of this task's share
             steering.spare_connections = 0
-        document = job.document if job.depth and not job.is_magnet else None
+        document = job.document if job.depth and job.is_metalink else None
         download = replace(download, extra_bytes=steering.extra_bytes, document=document, files=running.files)
         if job.document is None and gateway.files:
             file = gateway.files[0]
@@ -465,7 +473,11 @@ class Aria2Downloader:
         """Apply `check_completed` to the downloads that have just become complete."""
         complete = (self._running.get(gid) for gid, one in downloads.items() if one.status == "complete" or one.seeding)
         # Check only once: the files are moved afterwards.
-        if ended := [running for running in complete if running and not (running.files or running.job.seed_only)]:
+        if ended := [
+            running
+            for running in complete
+            if running and not (running.files or running.is_dry or running.job.seed_only)
+        ]:
             jobs = []
             for running in ended:
                 job = running.job
@@ -479,9 +491,12 @@ class Aria2Downloader:
                     downloads[gid] = replace(
                         downloads[gid], status="error", error_code=result.code, error_message=result.reason
                     )
+                elif isinstance(result, FetchedDocument):
+                    running.fetched = result
+                    downloads[gid] = self._folded(gid, found[gid])
                 else:
-                    running.files = result
-                    downloads[gid] = replace(downloads[gid], files=result)
+                    running.files, running.is_dry = result, not result
+                    downloads[gid] = self._folded(gid, found[gid])
         return downloads
 
     async def _launch(self) -> Aria2Process:

@@ -7,6 +7,7 @@ connection per URI, so a download starts with each address once and gets duplica
 
 import asyncio
 import re
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any, NamedTuple
 from urllib.parse import quote
@@ -57,7 +58,8 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
             options[name] = ",".join(download.add_link(link.strip()) for link in options[name].split(","))
     if job.document and job.document.kind == "torrent":
         seeds = {number: download.add_zeros(size) for number, size in job.document.padding_seeds.items()}
-        prepared = GatewayJob([], options, torrent.with_links(job.document.data, download.add_link), seeds)
+        tracker = _tracker_for(job.document.peers or (), download)
+        prepared = GatewayJob([], options, torrent.with_links(job.document.data, download.add_link, tracker), seeds)
     elif job.document:
         download.record.load()
         prepared = GatewayJob([], options, _metalink_for_aria2(job, download))
@@ -65,7 +67,12 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
         prepared = GatewayJob([_magnet_for_aria2(url, download) for url in job.urls], options)
     else:
         download.record.load()
-        spec = FileSpec(staging_name(job.out or ""), job.size, has_checksum=job.checksum is not None)
+        spec = FileSpec(
+            staging_name(job.out or ""),
+            job.size,
+            has_checksum=job.checksum is not None,
+            follows_metalink=job.follows("metalink"),
+        )
         prepared = GatewayJob(download.add_file(job.urls, spec), options)
         # The version record needs to know the name that aria2 uses.
         usual = "" if download.files[0].mirrors else to_file_name(name_of_url(job.urls[0]))
@@ -82,10 +89,14 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
 
 def _magnet_for_aria2(link: str, download: GatewayDownload) -> str:
     link = _TRACKER_FIELD.sub(lambda tr: quote(download.add_link(decoded(tr[0])), ""), link)
-    if peers := fields(split(link).query, "x.pe"):
-        tracker = download.add_handler("", PeerTracker(download.session.network, peers).announce)
+    if tracker := _tracker_for(fields(split(link).query, "x.pe"), download):
         return link.replace("?", f"?tr={quote(tracker, '')}&", 1)
     return link
+
+
+def _tracker_for(peers: Sequence[str], download: GatewayDownload) -> str:
+    """Return the address of a tracker that names these peers; empty if there are none."""
+    return download.add_handler("", PeerTracker(download.session.network, peers).announce) if peers else ""
 
 
 def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:

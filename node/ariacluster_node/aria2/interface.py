@@ -2,19 +2,26 @@
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind
+from ariacluster.domain.task import FailureKind, FileEntry
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.storage.interface import StagedFile
 
 
+class FetchedDocument(NamedTuple):
+    """The document that a link has led to. `metadata`: see `Task`."""
+
+    file: DocumentFile
+    metadata: FileEntry
+
+
 class Download(msgspec.Struct, frozen=True, kw_only=True):
-    """A download as aria2 reports it, merged with the ones that follow it (`followedBy`). Sizes in bytes, speeds in
+    """A download as aria2 reports it, or all downloads of a Metalink together. Sizes in bytes, speeds in
     bytes per second.
 
     `status` is aria2's: active, waiting, paused, complete, error, removed. `seeding`: it is complete and active only to
@@ -44,7 +51,11 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     extra_bytes: int = 0
     """Fetched for readers, in addition to `completed`; see `Downloader.read`."""
     document: DocumentFile | None = None
-    """The torrent or Metalink that its link has just led to."""
+    """The Metalink that its link has just led to."""
+    fetched: FetchedDocument | None = None
+    """The download is `paused` at this document. To get the content, add the job again with it as `linked_document`."""
+    is_dry: bool = False
+    """It is complete without any file, as its options ask."""
     files: tuple[StagedFile, ...] = ()
     """Once it is complete: all files that it has produced, and no others."""
 
@@ -67,7 +78,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     linked_document: DocumentFile | None = None
-    """The torrent or Metalink that `urls` have led to in an earlier attempt."""
+    """The torrent or Metalink that `urls` have led to."""
     seed_only: bool = False
     """The selected files of its torrent are complete and published, so aria2 must not write to them."""
     counts_tries: bool = False
@@ -165,8 +176,7 @@ class Downloader(Protocol):
         """Move waiting downloads to the end of the queue, in this order. Those that have started meanwhile continue."""
 
     async def poll(self) -> dict[str, Download]:
-        """Return all downloads by GID. A download that aria2 started for another one (a torrent behind a magnet link) is
-        part of that one."""
+        """Return all downloads by GID."""
 
     async def detail(self, gid: str) -> Detail | None:
         """Return the details of a download, None if it is not running."""

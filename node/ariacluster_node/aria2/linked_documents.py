@@ -1,13 +1,11 @@
 """Follow links to documents: the torrent or Metalink behind a URL, and the torrent behind a magnet link.
 
-A document behind a URL is downloaded like any file and then started like an uploaded one. aria2 follows magnet links itself,
-but paused (`pause-metadata`), so that padding files (BEP 47) can be deselected first. It saves their metadata as a .torrent in
-the job's folder (`bt-save-metadata`).
+A document behind a URL is downloaded like any file. For a magnet link, aria2 fetches only the metadata and saves it as a
+.torrent. Either then runs like an upload: a Metalink at once, and a torrent when the cluster has stored and recorded it.
 
 aria2 also reports "complete" for a document that selects no file. So `check_completed` looks at every download that ends.
 """
 
-import asyncio
 import os
 from collections.abc import Collection, Container, Mapping, Sequence
 from contextlib import suppress
@@ -19,20 +17,22 @@ import structlog
 
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
-from ariacluster.domain.task import MAX_DOCUMENT
+from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, FileEntry
 from ariacluster.domain.task_validation import METALINKS
+from ariacluster.domain.torrent import read_torrent, with_sources
+from ariacluster.domain.url_parser import fields, info_hash_of, split
 from ariacluster.messages import message
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of, may_be_torrent
-from ariacluster_node.aria2.download_options import Aria2Job, options_of
-from ariacluster_node.aria2.file_lists import adapt_to_disk, complete_files
-from ariacluster_node.aria2.rpc import Call
-from ariacluster_node.aria2.status import Entry
+from ariacluster_node.aria2.download_options import Aria2Job
+from ariacluster_node.aria2.file_lists import complete_files
+from ariacluster_node.aria2.interface import FetchedDocument
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
 from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
 from ariacluster_node.storage.interface import StagedFile
 from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
 from ariacluster_node.storage.safe_paths import list_tree
+from ariacluster_node.system.credential_detection import redact_tracker
 
 log = structlog.get_logger()
 
@@ -41,32 +41,6 @@ _HEAD_BYTES = 1024
 
 MAX_CHAIN = 4
 """Documents that may lead to each other. A Metalink may list itself."""
-
-
-async def continue_magnet(job: Aria2Job, entry: Entry) -> tuple[Aria2Job, list[Call]]:
-    """Return the job with a `document` that names the padding, and the calls that start the paused torrent without it."""
-    document = await asyncio.to_thread(_take_saved_torrent, job, job.folder / f"{entry.info_hash}.torrent")
-    before, with_document = options_of(job), msgspec.structs.replace(job, document=document)
-    changed = {name: value for name, value in options_of(with_document).items() if before.get(name) != value}
-    return with_document, [Call("aria2.changeOption", (entry.gid, changed)), Call("aria2.unpause", (entry.gid,))]
-
-
-def _take_saved_torrent(job: Aria2Job, path: Path) -> DocumentFile:
-    """Read the .torrent and remove it from the job's folder. If only aria2 can parse it, all files are downloaded. Blocking."""
-    try:
-        data = path.read_bytes()
-        path.unlink()
-        document = adapt_to_disk(_torrent_document(job, data), job.folder)
-    except (OSError, InvalidInput):
-        return DocumentFile(kind="torrent", data=b"")
-    return msgspec.structs.replace(document, data=b"")
-
-
-def _torrent_document(job: Aria2Job, data: bytes) -> DocumentFile:
-    try:
-        return file_of("torrent", data, job.options)
-    except InvalidInput:  # the torrent may be valid and only lack a selected file, which `_check` reports later
-        return msgspec.structs.replace(file_of("torrent", data, {}), padding_size=0)
 
 
 class Fault(NamedTuple):
@@ -84,11 +58,12 @@ class Ended(NamedTuple):
     plain: StagedFile | None = None
 
 
-Verdict = Fault | Aria2Job | tuple[StagedFile, ...]
+Verdict = Fault | Aria2Job | FetchedDocument | tuple[StagedFile, ...]
 
 
 def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
-    """Return for each job its fault, the job that continues it, or its files if it is really complete. Blocking."""
+    """Return for each job its fault, the job or document that continues it, or its files if it is really complete: none if
+    it asks for none. Blocking."""
     results: list[Verdict] = []
     for ended in jobs:
         try:
@@ -100,10 +75,15 @@ def check_completed(jobs: Sequence[Ended]) -> list[Verdict]:
 
 
 def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> Verdict:
+    if job.is_set("dry-run"):
+        return ()
     try:
+        if job.is_magnet:
+            return _follow_magnet(job)
         found = {entry.name: entry.is_file(follow_symlinks=False) for entry in os.scandir(job.folder)}
-        followed = _follow_document(job, job.folder / name) if (name := _new_file(found)) else None
-        if isinstance(followed, Aria2Job):
+        name, own_name = _new_file(found), job.out or (plain.name if plain else "")
+        followed = _follow_document(job, job.folder / name, own_name or name) if name else None
+        if isinstance(followed, Aria2Job | FetchedDocument):
             return followed
         if job.linked_document and job.document is None and (followed or not name or _is_message(job.folder / name)):
             if name:  # the link has expired, and this is the page that says so
@@ -111,15 +91,45 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) ->
             return job.with_stored_document()
         if followed:
             return followed
-        if job.is_metalink or not (job.document or job.is_magnet):
+        if job.is_metalink or not job.document:
             _remove_partial_files(job.folder, found, keep={job.folder / path for path in members})
         if found.get(VERSIONS):
             (job.folder / VERSIONS).unlink()
-        return complete_files(job, members, plain) or fault_of_empty(job)
+        if not (files := complete_files(job, members, plain)):
+            return fault_of_empty(job)
+        return files + _save_metadata(job, job.document) if job.document else files
     except (FileNotFoundError, NotADirectoryError):
         return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
+
+
+def _follow_magnet(job: Aria2Job) -> Verdict:
+    """Take the metadata that aria2 has saved, and give it the link's sources: aria2 knows only the gateway's addresses."""
+    info_hash, query = info_hash_of(job.urls[0]), split(job.urls[0]).query
+    path = job.folder / f"{info_hash}.torrent"
+    saved = path.read_bytes()  # aria2 accepts at most 8 MiB
+    path.unlink()
+    sources = (fields(query.replace("+", "%2B"), name) for name in ("tr", "ws", "x.pe"))
+    try:
+        document = file_of("torrent", with_sources(saved, *sources), job.options)
+    except InvalidInput as error:
+        return Fault(BAD_TORRENT, error.message)
+    if job.is_set("bt-metadata-only"):
+        return _save_metadata(job, document)
+    name = next(iter(fields(query, "dn")), info_hash)
+    return FetchedDocument(document, FileEntry(name[:MAX_NAME_CHARS], len(with_sources(saved, ())) - len("d4:infoe")))
+
+
+def _save_metadata(job: Aria2Job, document: DocumentFile) -> tuple[StagedFile, ...]:
+    """Write the torrent of a magnet link if the job asks for it. It has no passkeys, because other users can read it."""
+    if document.peers is None or not job.is_set("bt-save-metadata"):
+        return ()
+    torrent = read_torrent(document.data)
+    trackers = [url for tier in torrent.trackers for url in tier if redact_tracker(url) == url]
+    name = f"{torrent.info_hash}.torrent"
+    (job.folder / name).write_bytes(with_sources(document.data, trackers))
+    return (StagedFile(name, name),)
 
 
 def _is_message(path: Path) -> bool:
@@ -149,12 +159,13 @@ def fault_of_empty(job: Aria2Job) -> Fault:
     return Fault(BAD_METALINK, "failure.empty_metalink")
 
 
-def _follow_document(job: Aria2Job, path: Path) -> Fault | Aria2Job | None:
-    """Return the job for the document that `job` has downloaded, and remove that file. Return None for other files."""
-    # A checksum refers to the file itself.
-    if job.checksum is not None or (job.document and job.document.kind == "torrent"):
-        return None
+def _follow_document(job: Aria2Job, path: Path, name: str) -> Fault | Aria2Job | FetchedDocument | None:
+    """Return the document that `job` has downloaded as `name`, or the job for it, and remove that file. Return None for
+    other files."""
     is_metalink = path.name.lower().endswith(METALINKS)
+    kind = "metalink" if is_metalink else "torrent"
+    if not job.follows(kind) or (job.document and job.document.kind == "torrent"):
+        return None
     is_named = is_metalink or path.name.endswith(".torrent")
     if job.document and not is_metalink:
         return None  # the torrent that a Metalink lists as a file is what the user wants
@@ -163,17 +174,17 @@ def _follow_document(job: Aria2Job, path: Path) -> Fault | Aria2Job | None:
         if not (is_named or may_be_torrent(data)):
             return None
         data += file.read(MAX_DOCUMENT)
-    kind = "metalink" if is_metalink else "torrent"
     try:
         if len(data) > MAX_DOCUMENT:
             raise PayloadTooLarge("document.too_large", most=MAX_DOCUMENT)
         if job.depth >= MAX_CHAIN:
             raise InvalidInput("metalink.invalid", reason=message("metalink.chain", most=MAX_CHAIN))
-        data = decompress(kind, data)
-        document = file_of(kind, data, job.options) if is_metalink else _torrent_document(job, data)
+        document = file_of(kind, decompress(kind, data), job.options)
     except (InvalidInput, PayloadTooLarge) as error:
         return Fault(BAD_METALINK if is_metalink else BAD_TORRENT, error.message) if is_named else None
     path.unlink()
+    if not is_metalink or (job.is_set("pause-metadata") and not (job.document or job.linked_document)):
+        return FetchedDocument(document, FileEntry(name[:MAX_NAME_CHARS], len(data)))
     return msgspec.structs.replace(job, urls=(), document=document, out=None, depth=job.depth + 1)
 
 

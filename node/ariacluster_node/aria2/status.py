@@ -26,12 +26,8 @@ KEYS = [
     "connections",
     "errorCode",
     "errorMessage",
-    "followedBy",
-    "following",
-    "belongsTo",
     "dir",
     "seeder",
-    "infoHash",
 ]
 """Requested keys. By default, aria2 would also send every file of every torrent."""
 
@@ -51,16 +47,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     connections: int = 0
     error_code: int = 0
     error_message: str = ""
-    followed_by: tuple[str, ...] = ()
-    following: str = ""
-    belongs_to: str = ""
     dir: str = ""
     seeder: bool = False
-    info_hash: str = ""
-
-    @property
-    def parent(self) -> str:
-        return self.following or self.belongs_to
 
 
 def entries(lists: Iterable[object]) -> list[Entry]:
@@ -69,45 +57,29 @@ def entries(lists: Iterable[object]) -> list[Entry]:
 
 
 def families(listed: Iterable[Entry], folders: Mapping[str, str] = MappingProxyType({})) -> dict[str, list[Entry]]:
-    """Group downloads by the GID of their root, even if the root is no longer listed.
-
-    `folders`: GIDs by folder, for uploaded Metalinks, whose downloads have no root.
-    """
-    by_gid = {entry.gid: entry for entry in listed}
+    """Group downloads by the GID of their job. `folders`: GIDs by folder, for Metalinks, whose GIDs aria2 chooses."""
     grouped = defaultdict(list)
-    for entry in by_gid.values():
-        root, seen = entry.gid, {entry.gid}
-        while (above := by_gid.get(root)) is not None and above.parent and above.parent not in seen:
-            root = above.parent
-            seen.add(root)
-        grouped[folders.get(entry.dir, root)].append(entry)
+    for entry in listed:
+        grouped[folders.get(entry.dir, entry.gid)].append(entry)
     return dict(grouped)
 
 
 def fold(root: str, family: Iterable[Entry]) -> Download:
-    """Combine a download and its children into one. Metadata is ignored once the content has started.
-
-    The result is complete when all are, and failed as soon as one has failed. A missing child counts as removed.
-    """
+    """Combine the downloads of a job. The result is complete when all are, and failed as soon as one has failed."""
     family = list(family)
-    listed = {entry.gid for entry in family}
-    missing = any(child not in listed for entry in family for child in entry.followed_by)
-    payload = [entry for entry in family if not entry.followed_by]
     status = _worst(entry.status for entry in family)
-    if missing and status != "error":
-        status = "removed"
     failed = next((entry for entry in family if status in ("error", "removed") and entry.status == status), None)
     return Download(
         gid=root,
         status=status,
-        total=sum(entry.total_length for entry in payload),
-        completed=sum(entry.completed_length for entry in payload),
-        pieces=payload[0].bitfield if len(payload) == 1 else "",
-        speed=sum(entry.download_speed for entry in payload),
-        upload_speed=sum(entry.upload_speed for entry in payload),
-        uploaded=sum(entry.upload_length for entry in payload),
-        seeders=sum(entry.num_seeders for entry in payload),
-        connections=sum(entry.connections for entry in payload),
+        total=sum(entry.total_length for entry in family),
+        completed=sum(entry.completed_length for entry in family),
+        pieces=family[0].bitfield if len(family) == 1 else "",
+        speed=sum(entry.download_speed for entry in family),
+        upload_speed=sum(entry.upload_speed for entry in family),
+        uploaded=sum(entry.upload_length for entry in family),
+        seeders=sum(entry.num_seeders for entry in family),
+        connections=sum(entry.connections for entry in family),
         error_code=failed.error_code if failed else 0,
         error_message=failed.error_message if failed else "",
         seeding=status == "active" and all(entry.seeder or entry.status == "complete" for entry in family),
@@ -135,7 +107,6 @@ DETAIL_KEYS = [
     "uploadSpeed",
     "uploadLength",
     "bittorrent",
-    "followedBy",
 ]
 
 
@@ -162,11 +133,10 @@ class _Status(msgspec.Struct, rename="camel"):
     upload_speed: int = 0
     upload_length: int = 0
     bittorrent: _Torrent = _Torrent()
-    followed_by: list[str] = []
 
 
 async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
-    """Return the details of `gid` or of the download that followed it; None if it is not running."""
+    """Return the details of `gid`; None if it is not running."""
     answer, servers, peers = await rpc.multicall(
         [Call("aria2.tellStatus", (gid, DETAIL_KEYS)), Call("aria2.getServers", (gid,)), Call("aria2.getPeers", (gid,))]
     )
@@ -174,7 +144,7 @@ async def detail_of(rpc: Rpc, gid: str, job: Job) -> Detail | None:
         return None
     status = msgspec.convert(answer, _Status, strict=False)
     if status.status != "active":
-        return await detail_of(rpc, status.followed_by[0], job) if status.followed_by else None
+        return None
     padding = job.document.padding if job.document else frozenset()
     connected = _peers(peers)
     offsets = itertools.accumulate((file.length for file in status.files), initial=0)

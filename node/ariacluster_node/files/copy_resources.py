@@ -37,6 +37,8 @@ class CopyResources:
             return message("copy.from", nodes=[member.name for member in senders_of(source, self._folders)]), {}
         if not task.copies and task.result is None:
             return "", {}
+        if task.is_dry_run:
+            return "file_error.dry_run", {}
         places = [
             (copy, self._location(task, copy, member))
             for copy in task.copies

@@ -43,6 +43,8 @@ class ShareLinks:
         """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
         if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
+        if task.is_dry_run:
+            raise NotFound("file_error.dry_run")
         if file > task.result.file_count:
             raise NotFound(
                 "file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file"

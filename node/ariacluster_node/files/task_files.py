@@ -75,8 +75,8 @@ class TaskFiles:
 
     async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
-        if not _has_files(task):
-            return TaskFilesResource(id=task.id)
+        if task.is_dry_run or not _has_files(task):
+            return TaskFilesResource(id=task.id, complete=task.is_dry_run)
         with suppress(Unavailable):
             for node in self.nodes_to_ask(task, relayed=relayed):
                 with suppress(Unavailable):
@@ -115,6 +115,8 @@ class TaskFiles:
         readers = readers_of(task, folders_of(self._replica.state.members))
         intact = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
         nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]
+        if task.is_dry_run:
+            raise NotFound("file_error.dry_run")
         if relayed and me not in nodes:
             raise NotReady("file_error.moved")
         if not _has_files(task):

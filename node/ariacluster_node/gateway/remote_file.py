@@ -86,6 +86,8 @@ class FileSpec(NamedTuple):
     size: int = 0
     has_checksum: bool = False
     is_listed: bool = False
+    follows_metalink: bool = False
+    """If the file is a Metalink, its content is wanted."""
 
     @property
     def listed_size(self) -> int:
@@ -343,7 +345,7 @@ class RemoteFile:
     def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
         """Name the file as a browser does, and look up the version of its partial data."""
         name = disposition or name_after_redirect(mirror.link, response.url) or DEFAULT_NAME
-        if not (self._spec.is_listed or self._spec.has_checksum) and _is_metalink(name, response):
+        if self._spec.follows_metalink and _is_metalink(name, response):
             # The node recognizes it by this name. The requested one is for the file that it lists.
             self.name, self._is_named = METALINK_NAME, True
             return

@@ -33,7 +33,7 @@ MAX_CONNECTIONS = 6000
 SEND_BUFFER_BYTES = 256 * 1024
 """The kernel would grow it to megabytes, which are downloaded in vain when aria2 closes the connection."""
 
-_REQUEST = re.compile(r"(CONNECT|GET) (\S+) HTTP/1\.[01]\r\n")
+_REQUEST = re.compile(r"(CONNECT|GET|HEAD) (\S+) HTTP/1\.[01]\r\n")
 _RANGE = re.compile(r"\r\nRange: bytes=([0-9]{1,19})-([0-9]{0,19})\r")
 _LOGIN = re.compile(r"\r\nProxy-Authorization: Basic ([A-Za-z0-9+/]{44})\r")
 
@@ -138,6 +138,10 @@ class Gateway:
                 writer.write(_head(error.status, {"Content-Length": "0", "Connection": "close"}))
             return False
         with contextlib.closing(reply), contextlib.suppress(GatewayError):
+            if method == "HEAD":  # a dry run. The server has got a GET, because many refuse HEAD.
+                length = {} if reply.length is None else {"Content-Length": str(reply.length)}
+                writer.write(_head(reply.status, {**reply.headers, **length, "Connection": "close"}))
+                return False
             await _send(reply, writer)
             self._busy.pop(handler, None)
             self._idle[handler] = None

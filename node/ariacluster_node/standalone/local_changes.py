@@ -10,6 +10,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
+from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, Result, Task, TaskState, spec_hash, spec_size
 from ariacluster.domain.task_validation import MAX_SPEC_BYTES
@@ -28,6 +29,7 @@ from ariacluster_node.state.commands import (
     ImportTask,
     Pause,
     Proposal,
+    RecordDocument,
     RecordSeeding,
     Refusal,
     Relink,
@@ -50,7 +52,7 @@ from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
 from ariacluster_node.state.queue import PendingQueue
 from ariacluster_node.state.state_machine import ApplyResult, apply
-from ariacluster_node.system.credential_detection import with_links
+from ariacluster_node.system.credential_detection import has_same_route, with_links
 
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 STOPPED = (PAUSED, FAILED, CANCELED)
@@ -59,7 +61,7 @@ RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
-    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding | SetCheckpoint
+    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding | SetCheckpoint | RecordDocument
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
@@ -211,7 +213,7 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         state.put(task := _with_progress(change.base, own, cluster, me))
         commands = tuple(_local_commands(change, own, task, me))
         apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
-        task = state.tasks[own.id]
+        task = _with_torrent(state.tasks[own.id], own)
     if own.result and own.result == task.result:
         task = _with_seeding(change, own, task)
     if (result := _new_result(change)) is None:
@@ -230,6 +232,15 @@ def _with_seeding(change: LocalChange, own: Task, known: Task) -> Task:
         uploaded=max(own.uploaded, known.uploaded),
         seeded_s=max(own.seeded_s, known.seeded_s),
     )
+
+
+def _with_torrent(task: Task, own: Task) -> Task:
+    """Return the task with the torrent that this node has found behind its link."""
+    task = replace(task, metadata=task.metadata or own.metadata)
+    if task.torrent or not own.torrent or task.spec.urls != own.spec.urls or not has_same_route(own.spec, task.spec):
+        return task
+    size = own.size if same_selection(task.spec.options, own.spec.options) else 0
+    return replace(task, linked_document=own.linked_document, size=size)
 
 
 def _as_last_checked(copy: Copy, own: Task) -> Copy:

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
-from ariacluster.domain.url_parser import info_hash_of
 from ariacluster.messages import message, parse, to_text
 from ariacluster.protocol.resources import (
     AttemptResource,
@@ -42,6 +41,9 @@ def task_resource(
     elif progress is not None and progress.attempt == task.attempt:
         done, total, speed = progress.completed, progress.total, progress.speed
     total = total or task.size
+    if task.torrent and task.size:  # aria2 counts whole pieces, and a result may include the saved metadata
+        total = min(total, task.size) if task.result else task.size
+        done = min(done, total)
     live = progress is not None and task.state is TaskState.DOWNLOADING
     node = task.node if task.state is not TaskState.PENDING else None
     return TaskResource(
@@ -81,7 +83,7 @@ def task_resource(
         needs_link=_needs_link(task),
         can_keep=can_keep(task),
         login_host=_login_host(task),
-        info_hash=_info_hash(task),
+        info_hash=task.info_hash or None,
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
     )
@@ -93,11 +95,6 @@ def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:
     if last_seen is None:
         return message("file_error.offline", node=node, status=status)
     return message("file_error.offline_since", node=node, status=status, time=f"{last_seen:%Y-%m-%d %H:%M:%S}")
-
-
-def _info_hash(task: Task) -> str | None:
-    first = task.spec.urls[0] if task.spec.urls else ""
-    return info_hash_of(first) or None if first[:7].lower() == "magnet:" else None
 
 
 def _final_failure(task: Task) -> Failure | None:

@@ -21,7 +21,7 @@ from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskSpec, Task
 from ariacluster.messages import message
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.commands import Outcome, Refusal
-from ariacluster_node.state.duplicates import identities
+from ariacluster_node.state.duplicates import active_torrent, identities
 from ariacluster_node.state.history import History, Note
 from ariacluster_node.state.origin_servers import Access, Hold, Outage, access, origins_of, wanted_connections
 from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requirements_of
@@ -134,6 +134,8 @@ class ClusterState:
         """Tasks that seed, or whose seeding is paused."""
         self.seeders: dict[str, set[str]] = {}
         """Tasks by their `seeder`."""
+        self.torrents: dict[str, set[str]] = {}
+        """Tasks by their `active_torrent`. Only a merge leaves several with the same one."""
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
@@ -249,6 +251,8 @@ class ClusterState:
         self.by_state[task.state][task.seq] = task.id
         if task.state is TaskState.PENDING:
             self.queue.add(task)
+        if info_hash := active_torrent(task):
+            self.torrents.setdefault(info_hash, set()).add(task.id)
         if is_watched(task):
             self.watched[task.id] = None
         if task.seeding:
@@ -393,6 +397,10 @@ class ClusterState:
         del self.by_state[task.state][task.seq]
         if task.state is TaskState.PENDING:
             self.queue.discard(task)
+        if info_hash := active_torrent(task):
+            self.torrents[info_hash].discard(task.id)
+            if not self.torrents[info_hash]:
+                del self.torrents[info_hash]
         self.watched.pop(task.id, None)
         self.seeding.pop(task.id, None)
         if seeder := task.seeder:

@@ -12,7 +12,18 @@ import msgspec
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member, NodeLimits
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Checkpoint, Copy, CopyJob, CopyState, Document, FailureKind, Result, Task, TaskSpec
+from ariacluster.domain.task import (
+    Checkpoint,
+    Copy,
+    CopyJob,
+    CopyState,
+    Document,
+    FailureKind,
+    FileEntry,
+    Result,
+    Task,
+    TaskSpec,
+)
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.history import Entry
 from ariacluster_node.system.access import Lock
@@ -40,7 +51,7 @@ class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
     """Record the file size in bytes (0: unknown) and the validator (ETag or Last-Modified) that the origin reported.
 
     `links_hash` identifies the links that were requested (`hash_links`), because the task may have new ones by now; 0
-    matches any. `document`: the torrent or Metalink behind the links.
+    matches any. `document`: the Metalink behind the links, whose content is already being downloaded.
     """
 
     task: str
@@ -48,6 +59,18 @@ class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
     validator: str = ""
     links_hash: int = 0
     document: Document | None = None
+
+
+class RecordDocument(msgspec.Struct, frozen=True, tag="record_document"):
+    """The task's link has led to `document`, which a majority has stored. The node waits for this command before it starts
+    the content. With `pause-metadata`, the first one pauses the task. `metadata`: see `Task`. `size`: bytes of the
+    selected files, 0 if unknown."""
+
+    task: str
+    attempt: int
+    document: Document
+    metadata: FileEntry
+    size: int = 0
 
 
 class Assign(msgspec.Struct, frozen=True, tag="assign"):
@@ -587,13 +610,13 @@ class ReleaseVote(msgspec.Struct, frozen=True, tag="release_vote"):
     suspends: bool = False
 
 
-AttemptCommand = HandoffDone | Start | Fail | Release | Withdraw | UseSpare | UseOrigin
+AttemptCommand = RecordDocument | HandoffDone | Start | Fail | Release | Withdraw | UseSpare | UseOrigin
 """Commands about the running attempt of a task. They are refused once that attempt has ended."""
 
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
     | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
-    | SetCheckpoint
+    | SetCheckpoint | RecordDocument
 )  # fmt: skip
 """Commands that change one task."""
 

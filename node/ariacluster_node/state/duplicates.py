@@ -4,7 +4,7 @@ import re
 from functools import lru_cache
 from hashlib import blake2b
 
-from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.task import FINAL, Task, TaskSpec
 from ariacluster.domain.url_parser import PORTS, info_hash_of, lower, split
 
 _NORMAL = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]*[a-z0-9-]/[A-Za-z0-9_~/.-]*(?:\?[A-Za-z0-9_~/.=&-]*)?")
@@ -13,6 +13,11 @@ _NORMAL = re.compile(r"(?:https?|s?ftp)://[a-z0-9.-]*[a-z0-9-]/[A-Za-z0-9_~/.-]*
 _ESCAPE = re.compile("%([0-9A-Fa-f]{2})")
 
 _UNRESERVED = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
+
+
+def active_torrent(task: Task | None) -> str:
+    """Return the info hash of a task that is unfinished or seeds; else empty."""
+    return task.info_hash if task and (task.state not in FINAL or task.seeding) else ""
 
 
 def identities(spec: TaskSpec) -> dict[int, str]:

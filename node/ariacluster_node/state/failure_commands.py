@@ -9,11 +9,13 @@ from typing import Any
 
 import msgspec
 
+from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import MAX_FAILURES, NO_DATA, Failure, FailureKind, Task, TaskState
 from ariacluster.messages import message, parse
 from ariacluster_node.state import retry
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import Command, Fail, Outcome, Refusal, Release, Verdict
+from ariacluster_node.state.duplicates import active_torrent
 from ariacluster_node.state.origin_servers import BACKOFF_RESET_MS, Access, Hold, Outage, hash_links, origins_of
 
 MAX_HOLD_MS = 24 * 3_600_000
@@ -120,6 +122,25 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
         return state.transition(task, "fail", at, reason=verdict.give_up, **ended)
     due = at + _limit_delay(verdict.delay_ms)
     return state.transition(task, "release", at, reason=command.message, not_before=due, **ended)
+
+
+def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None, at: int) -> None:
+    """Fail a task that has just got the torrent of another one, as aria2 does."""
+    if task is None or task.result or not (info_hash := active_torrent(task)) or info_hash == active_torrent(before):
+        return
+    if others := state.torrents[info_hash] - {task.id}:
+        reason = message("failure.duplicate_torrent", id=min(others))
+        failure = Failure(
+            attempt=task.attempt,
+            node=task.node or "",
+            at=at,
+            kind=FailureKind.CONTENT,
+            code=retry.SAME_TORRENT,
+            message=reason,
+        )
+        failures = (*task.failures, failure)[-MAX_FAILURES:]
+        state.transition(task, "reject", at, reason=reason, not_before=0, failures=failures)
+        state.note(Kind.TASK_FAILED, task.node or "", reason, task=state.tasks[task.id])
 
 
 def _limit_delay(ms: int) -> int:

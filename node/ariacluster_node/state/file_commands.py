@@ -106,6 +106,8 @@ def add_files(
     state: ClusterState, task: Task, result: Result, reported: Copy | None, at: int, *, is_seeding: bool = False
 ) -> Outcome:
     """End the download, because the task's node has published its files. `is_seeding`: see `will_seed`."""
+    if not result.file_count:  # a dry run has nothing to copy or deliver
+        return state.transition(task, "complete", at, result=result, copies=(), not_before=0, **NO_DATA)
     member = state.members.get(task.node or "")
     folder = reported.folder if reported else member.folder if member else task.node or ""
     named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
@@ -148,6 +150,8 @@ def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
 
 def edit_delivery(state: ClusterState, task: Task, spec: TaskSpec, at: int) -> Outcome:
     """Give a downloaded task other `deliver_to` or `copies`."""
+    if task.is_dry_run:
+        return Refusal("conflict", "file_error.dry_run")
     if not spec.deliver_to and has_nothing_to_deliver(task, folders_of(state.members)):
         return _OUTDATED  # it would be completed without files, although the leader is about to download them again
     before, task = task.spec, replace(task, spec=spec, updated_at=at)

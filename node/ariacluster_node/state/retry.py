@@ -66,6 +66,9 @@ LOCAL_SERVER, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, WEB_PAGE = 100
 """Codes of the gateway: the server is on this machine, can't be reached, has a certificate that is not trusted, shares no
 TLS version with the node, or sends a web page instead of the file."""
 
+SAME_TORRENT = 12
+"""aria2's code for a second download with the same info hash."""
+
 FTP_REFUSED, NEEDS_FTPS = 21, 109
 """aria2's code for most refusals of an FTP server, and the gateway's if it demands TLS."""
 
@@ -111,7 +114,7 @@ CAUSES: dict[int, Cause] = {
     DISK_FULL: Cause(N, True, "failure.disk_full"),
     10: Cause(C, True, "failure.partial_mismatch", restart=True),
     11: Cause(N, True, "failure.same_file"),
-    12: Cause(N, True, "failure.same_torrent"),
+    SAME_TORRENT: Cause(N, True, "failure.same_torrent"),
     13: Cause(N, True, "failure.file_exists"),
     14: Cause(N, True, "failure.rename"),
     15: Cause(N, True, "failure.open"),
@@ -147,9 +150,12 @@ UNKNOWN = Cause(O, True, "failure.unknown")
 
 
 def cause(code: int, text: str) -> Cause:
-    """Return the meaning of an error code. `text`: aria2's message, because it has no code for a refused SFTP login."""
+    """Return the meaning of an error code. `text`: aria2's message, because it has no code for a refused SFTP login
+    and for the dry run of a torrent."""
     if code == UNKNOWN_ERROR and text.startswith("SSH authentication failure"):
         return CAUSES[LOGIN_FAILED]
+    if code == UNKNOWN_ERROR and "BitTorrent download in dry-run" in text:
+        return CAUSES[BAD_OPTION]
     return CAUSES.get(code, UNKNOWN)
 
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.task import LATEST_MS
-from ariacluster_node.state import cluster_commands, file_commands, task_commands
+from ariacluster_node.state import cluster_commands, failure_commands, file_commands, task_commands
 from ariacluster_node.state.cluster_state import Change, ClusterState, drop_oldest
-from ariacluster_node.state.commands import AttemptCommand, Command, Outcome, Proposal, Refusal, Submit
+from ariacluster_node.state.commands import AttemptCommand, Command, ImportTask, Outcome, Proposal, Refusal, Submit
 from ariacluster_node.state.history import Entry
 from ariacluster_node.state.task_events import note_of
 from ariacluster_node.system.access import accepts
@@ -78,6 +78,9 @@ def _execute(state: ClusterState, command: Command, at: int, faults: list[Except
         outcome = _dispatch(state, command, at)
         if len(state.changes) > before.changes and (note := note_of(command, *state.changes[-1], state.members)):
             state.notes.append(note)
+        # A merge must have the same result in any order, and both of its tasks may have data.
+        if len(state.changes) > before.changes and not isinstance(command, ImportTask):
+            failure_commands.reject_duplicate(state, *state.changes[-1], at)
     except MemoryError:
         raise  # only this node is affected, so its state would diverge: it must stop
     except Exception as error:

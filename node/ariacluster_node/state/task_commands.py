@@ -9,12 +9,14 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.option_changes import have_same_files, start_options
 from ariacluster.domain.task import (
     DOWNLOADED,
     FINAL,
     MAX_BITFIELD_BYTES,
     NO_DATA,
+    Document,
     Seeding,
     Task,
     TaskSpec,
@@ -36,6 +38,7 @@ from ariacluster_node.state.commands import (
     Move,
     Outcome,
     Pause,
+    RecordDocument,
     RecordSeeding,
     Refusal,
     Release,
@@ -115,6 +118,26 @@ def _set_file_info(state: ClusterState, task: Task, command: SetFileInfo, at: in
     if updated != task:
         state.put(updated)
     return None
+
+
+def _record_document(state: ClusterState, task: Task, command: RecordDocument, at: int) -> Outcome:
+    fields: dict[str, Any] = {"linked_document": command.document, "size": max(0, command.size), "validator": ""}
+    if command.document.kind == "torrent" and task.metadata is None:
+        fields |= {"metadata": command.metadata, "checkpoint": None}
+    if task.spec.options.get("pause-metadata") == "true" and not (task.metadata or task.linked_document):
+        # Without data, any node can resume it, also if this one is gone by then.
+        return state.transition(task, "pause", at, reason="", **fields, **({} if task.checkpoint else NO_DATA))
+    state.put(msgspec.structs.replace(task, updated_at=at, **fields))
+    return None
+
+
+def _linked_document_for(task: Task, new: TaskSpec) -> Document | None:
+    """Return the document behind the task's link if it is still valid for the `new` spec."""
+    old, document = task.spec, task.linked_document
+    if document is None or (old.urls, old.checksum) != (new.urls, new.checksum):  # a checksum refers to the link's file
+        return None
+    # A new proxy could read its passkeys.
+    return None if document.has_secrets and not credential_detection.has_same_route(old, new) else document
 
 
 def _assign(state: ClusterState, task: Task, command: Assign, at: int) -> Outcome:
@@ -278,12 +301,16 @@ def _retry(state: ClusterState, task: Task, command: Retry, at: int) -> Outcome:
         due = at + min(command.delay_ms, MAX_HOLD_MS) if command.delay_ms > 0 else 0
         if task.result is not None:
             return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
-        return state.transition(task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts())
+        return state.transition(
+            task, "retry", at, spec=command.spec, not_before=due, **_reset_attempts(task, command.spec)
+        )
     if task.state in DOWNLOADED and file_commands.needs_download(task, folders_of(state.members)):
-        return state.transition(file_commands.without_files(state, task), "redownload", at, **_reset_attempts())
+        return state.transition(
+            file_commands.without_files(state, task), "redownload", at, **_reset_attempts(task, task.spec)
+        )
     if task.result is not None:
         return file_commands.retry_copies(state, task, at)
-    return state.transition(task, "retry", at, **_reset_attempts()) or _forget_outages(state, task)
+    return state.transition(task, "retry", at, **_reset_attempts(task, task.spec)) or _forget_outages(state, task)
 
 
 def _forget_outages(state: ClusterState, task: Task) -> Outcome:
@@ -308,7 +335,7 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
         validator="",
         source="",
         not_before=_not_before(spec.not_before, at),
-        **_reset_attempts(),
+        **_reset_attempts(task, spec),
     )
 
 
@@ -326,16 +353,17 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return file_commands.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
         "spec": new,
+        "linked_document": _linked_document_for(task, new),
         "queue_position": task.queue_position + queue_position(0, new.priority) - queue_position(0, old.priority),
     }
     if new.not_before != old.not_before and task.state is TaskState.PENDING:
         fields["not_before"] = _not_before(new.not_before, at)
-    if task.linked_document and task.linked_document.has_secrets and not credential_detection.has_same_route(old, new):
-        fields["linked_document"] = None  # a new proxy could read its passkeys
     if file_commands.request_of(old) != file_commands.request_of(new):
         fields["source"] = ""
     if command.size is not None:
         fields["size"] = max(0, command.size)
+    elif task.torrent and not same_selection(old.options, new.options):
+        fields["size"] = 0  # the proposer did not know the torrent yet
     if task.assigned_to is not None and _must_restart(state, task, new):
         return state.transition(task, "edit", at, reason="", not_before=_not_before(new.not_before, at), **fields)
     state.put(msgspec.structs.replace(task, updated_at=at, **fields))
@@ -375,8 +403,9 @@ def _must_restart(state: ClusterState, task: Task, new: TaskSpec) -> bool:
     return member is not None and not member.may_run(new.node, new.tags.items())
 
 
-def _reset_attempts() -> dict[str, Any]:
-    return {"failures": (), "failed_attempts": 0, "reason": "", "linked_document": None}
+def _reset_attempts(task: Task, new: TaskSpec) -> dict[str, Any]:
+    torrent = task.torrent and _linked_document_for(task, new)  # the mirrors of a Metalink may be why it has failed
+    return {"failures": (), "failed_attempts": 0, "reason": "", "linked_document": torrent}
 
 
 def _cancel(state: ClusterState, task: Task, _command: Cancel, at: int) -> Outcome:
@@ -393,6 +422,7 @@ def _not_before(requested: int, at: int) -> int:
 
 HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     SetFileInfo: _set_file_info,
+    RecordDocument: _record_document,
     Assign: _assign,
     Move: _move,
     HandoffDone: _handoff_done,

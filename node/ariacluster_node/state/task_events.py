@@ -15,6 +15,7 @@ from ariacluster_node.state.commands import (
     LoseFiles,
     Move,
     Pause,
+    RecordDocument,
     Release,
     Relink,
     Remove,
@@ -86,6 +87,8 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
     match command:
         case Start() if after is not None and (before is None or before.state is not after.state):
             return Kind.TASK_STARTED
+        case RecordDocument() if after is not None and after.state is TaskState.PAUSED:
+            return Kind.TASK_PAUSED
         case Fail() | LoseFiles() | Release() if after is not None and after.state is TaskState.FAILED:
             return Kind.TASK_FAILED
         case Fail() | LoseFiles():

@@ -1,6 +1,7 @@
 """Turn complete downloads into published files: sync them, hash small ones, and copy them if their `dir` is on another disk."""
 
 import os
+import re
 import secrets
 import stat
 from collections.abc import Sequence
@@ -28,6 +29,9 @@ _COMPLETE = "whole"
 
 _LINKS = "twin"
 """Folder with hard links to the data, or copies if the disk has none. They are published while aria2 seeds the originals."""
+
+_SAVED_METADATA = re.compile(r"[0-9a-f]{40}\.torrent")
+"""The file of `bt-save-metadata`. It comes last, so that the content keeps its numbers and gives the task its name."""
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -255,7 +259,7 @@ class FinishedDownloads:
         files = request.files or (mark.files if (mark := self._mark_of(request.task_id)) else ())
         if not (files := files or finished_files(self._folder.of_task(request.task_id) / DATA)):
             raise Unavailable("storage.no_file")
-        return sorted(files, key=lambda file: file.name.split("/"))
+        return sorted(files, key=lambda file: (bool(_SAVED_METADATA.fullmatch(file.name)), file.name.split("/")))
 
     def _mark_of(self, task_id: str) -> _Mark | None:
         try:

@@ -113,6 +113,8 @@ class TaskActions:
         task = self.find(task_id)
         if task.state is not TaskState.COMPLETED:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
+        if task.is_dry_run:
+            raise Conflict("file_error.dry_run")
         if target.witness:
             raise Conflict("file_error.witness", node=target.name)
         if not any(copy.folder in folders_of(self._replica.state.members) for copy in task.copies):

@@ -409,7 +409,7 @@ SORT_KEYS: dict[str, Callable[[Task], Key]] = {
 def search_text(task: Task) -> str:
     """Return the case-folded text that a search looks through, without passwords."""
     paths = (file.path for file in task.result.files) if task.result and task.result.file_count > 1 else ()
-    return "\n".join((name_of(task), *paths, *map(redact_url, task.spec.urls))).casefold()
+    return "\n".join((name_of(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
 
 
 class LazyIndex:
@@ -532,6 +532,7 @@ class SearchIndex(LazyIndex):
             before is None
             or before.spec is not after.spec
             or before.result is not after.result
+            or before.linked_document is not after.linked_document
             or before.copies is not after.copies
         ):
             self.read(after)

@@ -174,7 +174,7 @@ class Submissions:
             if spelled := paths or _valid_paths(task.spec, spec):
                 spec = msgspec.structs.replace(spec, client_paths=spelled)
                 task_validation.validate_size(spec)
-            size = await self._size_of(spec, task.spec)
+            size = await self._size_of(spec, task)
             try:
                 await self._replica.change(Edit(task.id, spec, spec_hash(task.spec), size))
                 return
@@ -372,12 +372,12 @@ class Submissions:
         )
         return msgspec.structs.replace(self._encrypt(spec, task, entered), urls=task.spec.urls)
 
-    async def _size_of(self, new: TaskSpec, old: TaskSpec) -> int | None:
+    async def _size_of(self, new: TaskSpec, task: Task) -> int | None:
         """Return the new size of the task if other files are selected: 0 until aria2 reports it. None: no change."""
-        if file_selection.same_selection(new.options, old.options):
+        if file_selection.same_selection(new.options, task.spec.options):
             return None
-        if new.document is not None:
-            return await self._documents.size_of(new.document, new.options)
+        if document := task.torrent or new.document:
+            return await self._documents.size_of(document, new.options)
         return 0 if any(map(task_validation.is_document, new.urls)) else None
 
     async def _catch_up(self) -> None:

@@ -74,6 +74,12 @@ class Documents:
         await self._store_local(document.digest, file.data)
         return document
 
+    async def share(self, file: DocumentFile) -> Document:
+        """Like `keep`, but on a majority of the voters, as for an upload. Raises `NoQuorum`."""
+        document = await self.keep(file)
+        await self._replicate(document.digest, file.data)
+        return document
+
     async def size_of(self, document: Document, options: Mapping[str, str]) -> int:
         """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
         option, `Unavailable` if the document can't be fetched now."""

@@ -159,7 +159,7 @@ class Aria2State:
         linked_document = None
         if task.result and task.linked_document:  # to seed, the link is of no use
             linked_document = await self._documents.file_of(task.linked_document, spec.options)
-        elif task.linked_document and spec.checksum is None:  # a checksum refers to the file behind the link itself
+        elif task.linked_document:
             with suppress(AriaClusterError):  # no node has it now, so ask the link
                 linked_document = await self._documents.file_of(task.linked_document, spec.options)
         return Job(
@@ -180,8 +180,11 @@ class Aria2State:
             seed_only=task.result is not None,
         )
 
+    async def share_document(self, file: DocumentFile) -> Document:
+        return await self._documents.share(file)
+
     async def keep_documents(self, tasks: Sequence[Task]) -> list[Command]:
-        """Store the documents that the tasks' links have led to, and return the commands that record them."""
+        """Store the Metalinks that the tasks' links have led to, and return the commands that record them."""
         found = {
             task.id: download.document
             for task in tasks

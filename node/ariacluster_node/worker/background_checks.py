@@ -1,14 +1,15 @@
-"""Slow checks beside the worker's rounds: is a copy up to date, can a server be reached, has a file reached the disk?"""
+"""Slow checks beside the worker's rounds: is a copy up to date, can a server be reached, has a file reached the disk, is
+a document stored?"""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from enum import Enum
 from typing import NamedTuple
 
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import Task, TaskSpec
+from ariacluster.domain.task import Document, Task, TaskSpec
 from ariacluster_node.gateway import versions
 from ariacluster_node.gateway.origin_probe import OriginProbe, Probe
 from ariacluster_node.state.credential_encryption import CredentialStore
@@ -29,6 +30,7 @@ class CheckKind(Enum):
     SOURCE = "is the file still the one that another task downloaded?"
     SERVERS = "are the servers reachable?"
     DISK = "has the file been flushed to disk?"
+    DOCUMENT = "has a majority of the nodes stored the document?"
 
 
 class CheckResult(NamedTuple):
@@ -36,6 +38,7 @@ class CheckResult(NamedTuple):
 
     probe: Probe | None
     unreachable: bool = False
+    document: Document | None = None
 
 
 class DecryptingOriginProbe:
@@ -82,17 +85,41 @@ class BackgroundChecks:
     def result(self, kind: CheckKind, task: Task, request: PublishRequest | None = None) -> CheckResult | None:
         """Return the result once, and None until it is there. The first call starts the check. Raises the check's
         error if it was unexpected. `request`: what to flush to the disk."""
+        return self._take(kind, task, lambda: self._run_check(kind, task, request))
+
+    def stored_document(self, task: Task, store: Callable[[], Awaitable[Document]]) -> Document | None:
+        """Like `result`, for `store`, and with all its errors. The result is kept until the task has a document."""
+
+        async def run() -> CheckResult | Exception:
+            try:
+                return CheckResult(None, document=await store())
+            except Exception as error:
+                return error
+
+        answer = self._take(CheckKind.DOCUMENT, task, run, keep=task.linked_document is None)
+        return answer.document if answer else None
+
+    def _take(
+        self,
+        kind: CheckKind,
+        task: Task,
+        run: Callable[[], Coroutine[None, None, CheckResult | Exception]],
+        *,
+        keep: bool = False,
+    ) -> CheckResult | None:
         key = (kind, task.id, task.attempt)
         check = self._running.get(key)
         if check is None:
             assert self._group is not None  # the worker runs
-            check = self._running[key] = self._group.create_task(self._run_check(kind, task, request))
+            check = self._running[key] = self._group.create_task(run())
             check.add_done_callback(lambda _: self._on_answer())
         if not check.done():
             return None
         del self._running[key]
         if isinstance(answer := check.result(), Exception):
             raise answer
+        if keep:
+            self._running[key] = check
         return answer
 
     def keep_only(self, wanted: Collection[tuple[str, int]]) -> None:

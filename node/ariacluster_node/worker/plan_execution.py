@@ -5,14 +5,15 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 import structlog
+from msgspec.structs import replace
 
-from ariacluster.domain.errors import AriaClusterError, InvalidInput, NotFound, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FailureKind, Task
+from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, Unavailable, UnknownOutcome
+from ariacluster.domain.task import FailureKind, Result, Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import message, to_text
 from ariacluster.units import format_size
 from ariacluster_node.state import retry
-from ariacluster_node.state.commands import Command, HandoffDone, Start, UseOrigin, Withdraw
+from ariacluster_node.state.commands import Command, Complete, HandoffDone, RecordDocument, Start, UseOrigin, Withdraw
 from ariacluster_node.state.retry import BAD_OPTION, DISK_FULL, IO_ERROR
 from ariacluster_node.state.task_errors import MAX_PAUSE_S, attempt_failed
 from ariacluster_node.storage.interface import OpenRequest, StagingFolder
@@ -31,9 +32,11 @@ from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteStaging,
+    FollowDocument,
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
+    ReportDryRun,
     ReportFailed,
     ReportStarted,
     ReportTransferred,
@@ -81,6 +84,8 @@ class ActionRunner:
             StopTransfer: self._stop_transfers,
             ReportTransferred: self._report_transferred,
             ReportStarted: self._report_started,
+            FollowDocument: self._follow_documents,
+            ReportDryRun: self._report_dry_runs,
             PublishFiles: self._completion.publish,
             ReportCompleted: self._completion.report,
             ReportFailed: self._report_failed,
@@ -248,6 +253,32 @@ class ActionRunner:
             reason = message("released.large", size=format_size(size), node=state.name_of(me), free=format_size(free))
             withdrawn[task.id] = [file_info_command(task, size), Withdraw(task.id, task.attempt, reason, discard=True)]
         return withdrawn
+
+    async def _follow_documents(self, actions: Sequence[FollowDocument]) -> list[Outcome]:
+        return [await self._follow_document(action) for action in actions]
+
+    async def _follow_document(self, action: FollowDocument) -> Outcome:
+        task, (file, metadata) = action
+        try:
+            document = self._checks.stored_document(task, lambda: self._aria2.share_document(file))
+        except NoQuorum as error:
+            return error  # the attempt goes on, because its link may work only once
+        except AriaClusterError as error:
+            return [attempt_failed(task, IO_ERROR, error.message)]
+        if document is None:
+            return []
+        if document == task.linked_document:
+            return (await self._add_downloads([AddDownload(task, discard_existing=False)]))[0]
+        size = min(file.size, document.size)  # which is limited to what the log can hold
+        started = [Start(task.id, task.attempt)] if task.state is TaskState.QUEUED else []
+        withdrawn = self._withdraw_too_large([ReportStarted(replace(task, size=0), size)]).get(task.id, [])
+        return [*started, RecordDocument(task.id, task.attempt, document, metadata, size), *withdrawn]
+
+    async def _report_dry_runs(self, actions: Sequence[ReportDryRun]) -> list[Outcome]:
+        return [
+            [Start(task.id, task.attempt), Complete(task.id, task.attempt, Result(total_bytes=size, file_count=0))]
+            for task, size in actions
+        ]
 
     # -- hand-off -------------------------------------------------------------------------------------------------
 

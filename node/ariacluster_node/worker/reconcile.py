@@ -14,7 +14,7 @@ from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
 from ariacluster.domain.option_changes import start_options
 from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
-from ariacluster_node.aria2.interface import Download
+from ariacluster_node.aria2.interface import Download, FetchedDocument
 from ariacluster_node.state.file_locations import short_hash
 from ariacluster_node.state.queue import overtakes, queue_key
 from ariacluster_node.storage.interface import Receipt, StagingFolder
@@ -78,6 +78,20 @@ class ReportStarted(NamedTuple):
     size: int
 
 
+class FollowDocument(NamedTuple):
+    """Store the document that the task's link has led to, record it, and then start its content."""
+
+    task: Task
+    fetched: FetchedDocument
+
+
+class ReportDryRun(NamedTuple):
+    """Complete a task that asks for no file. `size`: the bytes that the server has."""
+
+    task: Task
+    size: int
+
+
 class PublishFiles(NamedTuple):
     """The download is complete: write the receipt and move the files to the download folder. The task may be assigned
     to another node by now."""
@@ -112,6 +126,8 @@ Action = (
     | StopTransfer
     | ReportTransferred
     | ReportStarted
+    | FollowDocument
+    | ReportDryRun
     | PublishFiles
     | ReportCompleted
     | ReportFailed
@@ -237,20 +253,26 @@ def _fetch(
 
 
 def _follow(task: Task, download: Download, probes: Collection[str]) -> Iterable[Action]:
+    # aria2 counts whole pieces of a torrent, also those that reach into files that are not selected.
+    size = task.size if task.torrent and task.size else download.total
     match download.status:
+        case "paused" if download.fetched:
+            yield FollowDocument(task, download.fetched)
+        case "complete" if download.is_dry:
+            yield ReportDryRun(task, download.total)
         case "complete":
             yield PublishFiles(task)
         case "active" if download.seeding:
             yield PublishFiles(task)
         case "error" if download.completed and task.state is TaskState.QUEUED and task.data_node is None:
-            yield ReportStarted(task, download.total)  # only a started task keeps its partial data
+            yield ReportStarted(task, size)  # only a started task keeps its partial data
         case "error" | "removed":
             yield ReportFailed(task, download)
-        case "active" if task.state is TaskState.QUEUED or 10 * download.total > 11 * task.size:
-            # Report again when it grows by more than 10 %, as with magnet links: each report is a log entry.
-            yield ReportStarted(task, download.total)
+        case "active" if task.state is TaskState.QUEUED or 10 * size > 11 * task.size:
+            # Report again when it grows by more than 10 %, as with Metalinks: each report is a log entry.
+            yield ReportStarted(task, size)
         case "active" if task.id in probes and download.speed > 0:
-            yield ReportStarted(task, download.total)  # the server answers again, so tasks that wait for it can run
+            yield ReportStarted(task, size)  # the server answers again, so tasks that wait for it can run
 
 
 def _should_seed(node: str, download: Download, task: Task | None) -> bool:
