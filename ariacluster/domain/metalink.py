@@ -52,7 +52,7 @@ class MetalinkFile(NamedTuple):
 
     `urls`: links to the file, the most preferred first. `documents`: links to torrents of the same file. `checksum`:
     the strongest one that aria2 supports, as `TYPE=HEX`. `size` in bytes, 0 if unknown. `is_signed`: aria2 saves
-    its signature as `NAME.sig`.
+    its signature as `NAME.sig`. `filters`: the options with their values that it matches, such as `metalink-os`.
     """
 
     name: str
@@ -61,6 +61,7 @@ class MetalinkFile(NamedTuple):
     checksum: str | None = None
     documents: tuple[str, ...] = ()
     is_signed: bool = False
+    filters: frozenset[tuple[str, str]] = frozenset()
 
 
 class Metalink(NamedTuple):
@@ -211,6 +212,7 @@ class _Reader:
         self._name = ""
         self._size = 0
         self._is_signed = False
+        self._filters: set[tuple[str, str]] = set()
         self._piece_lengths: list[int] = []
         self._urls: list[tuple[int, int, str]] = []
         self._documents: list[tuple[int, int, str]] = []
@@ -253,6 +255,8 @@ class _Reader:
                 if not text.isascii() or not text.isdigit() or len(text) > 18:
                     raise _invalid(message("metalink.size", name=self._name))
                 self._size = int(text)
+            case "file", ("language" | "os" | "version"):
+                self._filters.add((f"metalink-{local}", text))
             case ("file", "url") | ("resources", "url"):
                 self._link(text, attributes)
             case "file", "metaurl" if attributes.get("mediatype") == "torrent":
@@ -287,6 +291,7 @@ class _Reader:
                 checksum=f"{kind}={self._digests[kind]}" if kind else None,
                 documents=tuple(url for _, _, url in sorted(self._documents)),
                 is_signed=self._is_signed,
+                filters=frozenset(self._filters),
             )
         )
         self._begin()

@@ -367,6 +367,10 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     seeded_s: int = 0
     """Seconds for which it has seeded, as last recorded."""
     link_revision: int = 0
+    shared_until: int = 0
+    """When the last link to its files expires, in ms since the epoch."""
+    hidden: bool = False
+    """An aria2 client has cleared it from its list; see `Dismiss`."""
     copies: tuple[Copy, ...] = ()
     delivery_due: bool = False
     source: str = ""

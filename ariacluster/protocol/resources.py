@@ -250,7 +250,7 @@ class LivePeer(msgspec.Struct, frozen=True, kw_only=True):
 class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     """`GET /tasks/{id}/live`: aria2's details of a running download; any node can be asked. `pieces`: aria2's bitfield
     in hex, the highest bit is the first piece; empty if unknown. Unless the task downloads or seeds, all fields are empty,
-    except for the `files` of an uploaded torrent, which then have no progress."""
+    except for the `files` of a torrent. `files` lists as many of `file_count` files as fit into a response."""
 
     id: str
     running: bool
@@ -258,6 +258,7 @@ class LiveResource(msgspec.Struct, frozen=True, kw_only=True):
     piece_count: int = 0
     pieces: str = ""
     files: list[LiveFile] = []
+    file_count: int = 0
     servers: list[LiveServer] = []
     peers: list[LivePeer] = []
     trackers: list[str] = []

@@ -71,6 +71,7 @@ from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
+from ariacluster_node.tasks.contents import TaskContents
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
@@ -171,7 +172,7 @@ class Wiring:
         files_api.add_routes(app, self.task_files, self.share_links)
         peers.add_routes(app, self.documents, self.transfer_server)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
-        status_reader = StatusReader(self.services, lists, self.documents)
+        status_reader = StatusReader(self.services, lists, self.contents)
         methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
         aria2_rpc.add_routes(app, methods, Notifier(self.replica))
         return app
@@ -270,7 +271,7 @@ class Wiring:
         self.documents = Documents(replica, self.document_folder, adapters.peer_client, clock)
         self.usage = UsageMeter(replica, clock)
         self.notifications = Notifications(replica, self.credentials, adapters.notification_sender)
-        self.copy_scheduler = CopyScheduler(replica, self.node_status)
+        self.copy_scheduler = CopyScheduler(replica, self.node_status, clock)
         self.bandwidth = Bandwidth()
         self.copy_keeper = CopyKeeper(
             replica, adapters.stored_files, adapters.peer_client, self.bandwidth, clock, settings.node_timeout
@@ -313,6 +314,10 @@ class Wiring:
         )
         owner_token = secrets.token_hex(32)
         authenticator = Authenticator(local_node, clock, owner_token)
+        self.task_files = TaskFiles(
+            replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
+        )
+        self.contents = TaskContents(self.documents, self.task_files)
         self.services = Services(
             peer_addresses=adapters.peer_addresses,
             owner_token=owner_token,
@@ -334,14 +339,11 @@ class Wiring:
             task_query=task_query,
             submissions=self.submissions,
             bulk_actions=BulkActions(replica, task_query, task_actions, node_actions),
-            live_details=LiveDetails(replica, task_actions, adapters.downloader, peer_client, self.documents),
+            live_details=LiveDetails(replica, task_actions, adapters.downloader, peer_client, self.contents),
             leadership=LeadershipTransfer(replica, local_node, node_actions, peer_client),
         )
         self.event_hub = EventHub(replica, node_status, local_node, self.cluster_status, task_actions, history)
         self.counters = Counters(replica)
-        self.task_files = TaskFiles(
-            replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
-        )
         self.share_links = ShareLinks(
             replica, clock, lambda: authenticator.lock.signing_key if authenticator.lock else adapters.cluster_key()
         )

@@ -183,7 +183,7 @@ async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
     services = await write_services(request)
     task = services.task_actions.find(request.match_info["id"])
-    token, expires_at = request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
+    token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
     # The link keeps the host name that the client used, unless that would lead other machines to themselves.
     scheme = "https" if host_check.is_https(request.scheme, request.headers) else "http"
     origin = services.local_node.member.api_url if _is_loopback(request.host) else f"{scheme}://{request.host}"

@@ -70,23 +70,27 @@ class RequestGuard:
     def _check_origin(self, request: web.Request, *, is_rpc: bool) -> None:
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
-        host, fetch_site = self._host(request), request.headers.get("Sec-Fetch-Site", "none")
+        # A call that needs a secret is safe from DNS rebinding, so its client may use any name, such as that of a container.
+        needs_secret = is_rpc and (self._has_rpc_secret or request.app[SERVICES].authenticator.lock is not None)
+        host, fetch_site = (
+            self._host(request, may_be_unknown=needs_secret),
+            request.headers.get("Sec-Fetch-Site", "none"),
+        )
         if origins := request.headers.getall("Origin", []):
-            needs_secret = self._has_rpc_secret or request.app[SERVICES].authenticator.lock is not None
             is_trusted = is_rpc and (needs_secret or self._hosts.is_nearby(origins[0]))
             if len(origins) > 1 or not (is_trusted or (host is not None and host_check.same_origin(origins[0], host))):
                 raise Forbidden("security.foreign_origin", field="Origin")
         elif request.method not in SAFE_METHODS and fetch_site not in ("none", "same-origin"):
             raise Forbidden("security.foreign_origin", field="Sec-Fetch-Site")
 
-    def _host(self, request: web.Request) -> str | None:
+    def _host(self, request: web.Request, *, may_be_unknown: bool) -> str | None:
         """Return the checked `Host` header, or None if there is none; browsers always send one."""
         hosts = request.headers.getall("Host", [])
         if not hosts:
             return None
         if len(hosts) > 1:
             raise InvalidInput("request.several_hosts", field="Host")
-        if hosts[0] not in self._hosts:
+        if hosts[0] not in self._hosts and not may_be_unknown:
             name = host_check.strip_port(hosts[0])[:80]
             raise Forbidden("request.host", name=repr(name), field="Host")
         return hosts[0]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import Overloaded
-from ariacluster_node.aria2_rpc.errors import RpcError
+from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError
 from ariacluster_node.aria2_rpc.methods import MULTICALL, READING, URIS, Aria2Methods, Call, Caller, check_parameters
 from ariacluster_node.aria2_rpc.tell_status import LazyList
 
@@ -33,7 +33,6 @@ TURN_S = 0.005
 """Time after which a response lets the event loop do other work."""
 
 TOO_MANY_CALLS = "The request has too many calls. Split it."
-TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
 
 
 class Delimiters(NamedTuple):

@@ -39,6 +39,7 @@ _WORDS = {
 """The messages of aria2 1.37 for errors that the node finds in its place. Programs search for these words."""
 
 _BROKEN_RESPONSES = {"detail.closed": "Got EOF from the server.", "detail.malformed": "Bad Status-Line"}
+TOO_LARGE = "The response is too large. Ask for fewer downloads or keys at a time."
 
 MAX_MESSAGE_CHARS = 1_000
 """Error messages repeat parameters, which can have any length."""

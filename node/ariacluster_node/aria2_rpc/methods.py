@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
-from ariacluster.domain.task import FINAL, TRANSITIONS, RpcRequest, Seeding, Task, TaskState
+from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
 from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
@@ -21,20 +21,22 @@ from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
 from ariacluster_node.aria2_rpc.client_paths import path_fields
 from ariacluster_node.aria2_rpc.errors import RpcError, RpcUnavailable
+from ariacluster_node.aria2_rpc.gids import find_download, gid_of, is_metadata, paired_gid
 from ariacluster_node.aria2_rpc.global_options import GlobalOptions
 from ariacluster_node.aria2_rpc.secret import Secret
-from ariacluster_node.aria2_rpc.task_lists import MAX_STOPPED, TaskLists, is_active
+from ariacluster_node.aria2_rpc.task_lists import MAX_STOPPED, TaskLists, is_active, is_stopped, is_waiting
 from ariacluster_node.aria2_rpc.tell_status import (
     LazyList,
     StatusReader,
     Struct,
     is_document_link,
+    metadata_status,
     peers_of,
     servers_of,
     uris_of,
 )
 from ariacluster_node.lock.authentication import Principal
-from ariacluster_node.state.commands import Cancel, Command, Pause, Remove, Resume, StopSeeding
+from ariacluster_node.state.commands import Cancel, Command, Dismiss, Pause, Remove, Resume, StopSeeding
 from ariacluster_node.state.replica import MAX_IN_FLIGHT
 from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.credential_detection import redact_url
@@ -264,27 +266,23 @@ class Aria2Methods:
         urls = [url.replace(" ", "%20") for url in urls if _is_url(url)]
         if not urls:
             raise RpcError("No URI to download.")
-        return await self._add(options, position, urls=urls)
+        return (await self._add(options, position, urls=urls))[0]
 
     async def _add_torrent(
         self, document: str, uris: list[Any] | None, options: Mapping[str, Any] | None, position: int | None
     ) -> str:
         if web_seeds := [uri for uri in uris or () if isinstance(uri, str) and _is_url(uri)]:
             document = await finish_in_thread(_with_web_seeds, document, web_seeds)
-        return await self._add(options, position, torrent=document)
+        return (await self._add(options, position, torrent=document))[0]
 
     async def _add_metalink(self, document: str, options: Mapping[str, Any] | None, position: int | None) -> list[str]:
-        return [await self._add(options, position, metalink=document)]
+        return await self._add(options, position, metalink=document)
 
-    async def _add(self, options: Mapping[str, Any] | None, position: int | None, **source: Any) -> str:
+    async def _add(self, options: Mapping[str, Any] | None, position: int | None, **source: Any) -> list[str]:
         if position is not None and position < 0:
             raise RpcError("Position must be greater than or equal to 0.")
         wanted = aria2_options.normalized(options or {})
-        task_id = wanted.get("gid", "") or secrets.token_hex(8)
-        if not re.fullmatch("[0-9a-fA-F]{16}", task_id) or task_id.lower() in self._replica.state.tasks:
-            raise RpcError("No URI to download.")
-        if task_id.lower() in self._replica.state.removed_ids:
-            raise RpcError(f"GID {task_id} was used before. Choose another one.")
+        task_id = self._new_id(wanted.get("gid", "").lower())
         urls: list[str] = source.get("urls", [])
         if repeats := await self._find_repeated(urls, wanted):
             request = self._services.submissions.request_of(repeats)
@@ -295,9 +293,7 @@ class Aria2Methods:
         place, paths = path_fields(wanted, self._replica.state, is_document=is_document)
         create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)
         try:
-            await self._services.submissions.submit(
-                create, None, task_id=task_id.lower(), repeats=repeats, rpc=RpcRequest(), paths=paths
-            )
+            task_ids = await self._services.submissions.submit_from_rpc(create, task_id, paths, repeats)
         except InvalidInput as error:
             if error.field == "torrent":
                 raise RpcError("Bencode decoding failed") from None
@@ -305,8 +301,18 @@ class Aria2Methods:
                 raise RpcError("Could not parse Metalink XML document.") from None
             raise
         if position is not None:
-            await self._lists.move(task_id.lower(), position)
-        return task_id.lower()
+            for offset, added in enumerate(task_ids):
+                await self._lists.move(added, position + offset)
+        return task_ids
+
+    def _new_id(self, gid: str) -> str:
+        """Return the GID that a client has chosen, or a random one."""
+        state, gid = self._replica.state, gid or secrets.token_hex(8)
+        if gid in state.removed_ids or gid in state.hidden:
+            raise RpcError(f"GID {gid} was used before. Choose another one.")
+        if not re.fullmatch("[0-9a-f]{16}", gid) or gid in state.tasks or paired_gid(gid) in state.tasks:
+            raise RpcError("No URI to download.")
+        return gid
 
     async def _find_repeated(self, urls: list[str], options: Mapping[str, str]) -> Task | None:
         """Return the download whose secrets a client asks for: it knows only their placeholders."""
@@ -329,25 +335,25 @@ class Aria2Methods:
         task = self._find(gid)
         if task.seeding and task.state is TaskState.COMPLETED:
             await self._replica.change(StopSeeding(task.id))
-            return task.id
+            return gid_of(task)
         if task.state in FINAL:
-            raise RpcError(f"Active Download not found for GID#{task.id}")
+            raise RpcError(f"Active Download not found for GID#{gid_of(task)}")
         await self._replica.change(Cancel(task.id) if is_active(task) else Remove(task.id))
-        return task.id
+        return gid_of(task)
 
     async def _pause(self, gid: str) -> str:
         task = self._find(gid)
         if task.state not in TRANSITIONS["pause"].sources and not (task.seeder and task.state is TaskState.COMPLETED):
-            raise RpcError(f"GID#{task.id} cannot be paused now")
+            raise RpcError(f"GID#{gid_of(task)} cannot be paused now")
         await self._replica.change(Pause(task.id))
-        return task.id
+        return gid_of(task)
 
     async def _unpause(self, gid: str) -> str:
         task = self._find(gid)
         if task.state is not TaskState.PAUSED and task.seeding is not Seeding.PAUSED:
-            raise RpcError(f"GID#{task.id} cannot be unpaused now")
+            raise RpcError(f"GID#{gid_of(task)} cannot be unpaused now")
         await self._replica.change(Resume(task.id))
-        return task.id
+        return gid_of(task)
 
     async def _pause_all(self) -> str:
         return await self._change_all(
@@ -358,7 +364,7 @@ class Aria2Methods:
         return await self._change_all(Resume, (TaskState.PAUSED,), Seeding.PAUSED)
 
     async def _purge(self) -> str:
-        return await self._change_all(Remove, FINAL)
+        return await self._change_all(Dismiss, FINAL)
 
     async def _change_all(
         self, command: Callable[[str], Command], states: Iterable[TaskState], seeding: Seeding = Seeding.NONE
@@ -373,9 +379,10 @@ class Aria2Methods:
 
     async def _remove_result(self, gid: str) -> str:
         task = self._find(gid)
-        if task.state not in FINAL:
-            raise RpcError(f"Could not remove download result of GID#{task.id}")
-        await self._replica.change(Remove(task.id))
+        if not is_stopped(task):
+            raise RpcError(f"Could not remove download result of GID#{gid_of(task)}")
+        if not is_metadata(self._replica.state, task):
+            await self._replica.change(Dismiss(task.id))
         return "OK"
 
     async def _change_position(self, gid: str, position: int, how: str) -> int:
@@ -386,17 +393,17 @@ class Aria2Methods:
         if how != "POS_SET":
             place, last = await self._lists.place_of(task)
             start = place if how == "POS_CUR" else last
-        moved = await self._lists.move(task.id, start + position)
+        moved = await self._lists.move(task.id, start + position) if is_waiting(task) else None
         if moved is None:
-            raise RpcError(f"GID#{task.id} not found in the waiting queue.")
+            raise RpcError(f"GID#{gid_of(task)} not found in the waiting queue.")
         return moved
 
     async def _change_uri(
         self, gid: str, file_number: int, remove: list[Any], add: list[Any], position: int | None
     ) -> list[int]:
         task = self._find(gid)
-        if task.state in FINAL or task.spec.document is not None:
-            raise RpcError(f"Cannot remove URIs from GID#{task.id}")
+        if task.state in FINAL or task.spec.document or task.metadata:
+            raise RpcError(f"Cannot remove URIs from GID#{gid_of(task)}")
         if file_number > 1:
             raise RpcError("fileIndex is out of range")
         old = list(self._services.submissions.request_of(task).urls)
@@ -419,7 +426,10 @@ class Aria2Methods:
     # -- reading -----------------------------------------------------------------------------------------------
 
     async def _tell_status(self, gid: str, keys: list[Any] | None) -> Struct:
-        return await self._status_reader.describe_one(self._find(gid), _key_names(keys))
+        task = self._find(gid)
+        if is_metadata(self._replica.state, task):
+            return metadata_status(task, frozenset(_key_names(keys)))
+        return await self._status_reader.describe_one(task, _key_names(keys))
 
     async def _tell_active(self, keys: list[Any] | None) -> LazyList:
         active = await self._status_reader.describe_active(_key_names(keys))
@@ -433,8 +443,8 @@ class Aria2Methods:
 
     async def _get_uris(self, gid: str) -> LazyList:
         task = self._find(gid)
-        if task.state in FINAL:
-            raise RpcError(f"No URI data is available for GID#{task.id}")
+        if is_stopped(task):
+            raise RpcError(f"No URI data is available for GID#{gid_of(task)}")
         return LazyList(lambda: uris_of(task))
 
     async def _get_files(self, gid: str) -> LazyList:
@@ -443,15 +453,15 @@ class Aria2Methods:
 
     async def _get_peers(self, gid: str) -> LazyList:
         task = self._find(gid)
-        if task.state in FINAL:
-            raise RpcError(f"No peer data is available for GID#{task.id}")
+        if is_stopped(task):
+            raise RpcError(f"No peer data is available for GID#{gid_of(task)}")
         live = await self._status_reader.refresh(task)
         return LazyList(lambda: peers_of(live) if live else [])
 
     async def _get_servers(self, gid: str) -> LazyList:
         task = self._find(gid)
         if not is_active(task):
-            raise RpcError(f"No active download for GID#{task.id}")
+            raise RpcError(f"No active download for GID#{gid_of(task)}")
         live = await self._status_reader.refresh(task)
         return LazyList(lambda: servers_of(task, live) if live else [])
 
@@ -476,8 +486,8 @@ class Aria2Methods:
 
     async def _change_option(self, gid: str, options: Mapping[str, Any]) -> str:
         task = self._find(gid)
-        if task.state in FINAL and not task.seeding:
-            raise RpcError(f"Cannot change option for GID#{task.id}")
+        if is_stopped(task):
+            raise RpcError(f"Cannot change option for GID#{gid_of(task)}")
         wanted, is_document = aria2_options.normalized(options), is_document_link(task)
         fields = aria2_options.patch_fields(wanted, task, has_checksums=is_document)
         place, paths = path_fields(wanted, self._replica.state, task, is_document=is_document)
@@ -513,20 +523,12 @@ class Aria2Methods:
         return NOTIFICATIONS
 
     def _find(self, gid: str) -> Task:
-        tasks = self._replica.state.tasks
-        if not re.fullmatch("[0-9a-fA-F]{1,16}", gid):
-            raise RpcError(f"Invalid GID {gid}")
-        wanted = gid.lower()
-        if (task := tasks.get(wanted)) is not None:
+        if task := find_download(self._replica.state, gid):
             return task
-        found = [task_id for task_id in tasks if task_id.startswith(wanted)] if len(wanted) < 16 else []
-        if len(found) > 1:
-            raise RpcError(f"GID {gid} is not unique")
-        if not found and self._replica.standalone and not self._replica.decides_alone(wanted):
+        ids = (gid.lower(), paired_gid(gid))
+        if self._replica.standalone and not any(map(self._replica.decides_alone, ids)):
             raise NoQuorum("standalone.unknown_task", id=gid)
-        if not found:
-            raise RpcError(f"GID {gid} is not found")
-        return tasks[found[0]]
+        raise RpcError(f"GID {gid} is not found")
 
 
 def _is_url(text: str) -> bool:

@@ -6,14 +6,15 @@ They are derived from the changes of this node's copy of the state, so `tellStat
 import asyncio
 import contextlib
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
-from ariacluster.protocol.host_check import same_origin
 from ariacluster_node.api.client_limits import abort_connection, is_authorized
+from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.json_rpc import notification
-from ariacluster_node.aria2_rpc.task_lists import RUNNING, is_active
+from ariacluster_node.aria2_rpc.task_lists import RUNNING, aria2_status
 from ariacluster_node.state.cluster_state import Change, ClusterState
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
@@ -24,36 +25,46 @@ MAX_WAITING = 10_000
 STALL_TIMEOUT_S = 10.0
 """Time limit for sending one message, in seconds."""
 
+START = "aria2.onDownloadStart"
+
 FINAL_EVENTS = {
-    TaskState.COMPLETED: "aria2.onDownloadComplete",
-    TaskState.FAILED: "aria2.onDownloadError",
-    TaskState.CANCELED: "aria2.onDownloadStop",
+    "complete": "aria2.onDownloadComplete",
+    "error": "aria2.onDownloadError",
+    "removed": "aria2.onDownloadStop",
 }
 
 
-def events_of(before: TaskState | None, was_active: bool, after: Task | None) -> list[str]:
-    """Return the notifications of a change, in order. Like in aria2, there are none when a waiting task is paused or
+class Known(NamedTuple):
+    """A task as clients knew it before a change. `status` is aria2's. `state`: None if it is unknown."""
+
+    gid: str
+    status: str = "waiting"
+    state: TaskState | None = None
+
+
+def events_of(before: Known, after: Task | None) -> Iterator[tuple[str, str]]:
+    """Yield the notifications of a change as method and GID. Like in aria2, there are none when a waiting task is paused or
     removed, nor when another node continues a download."""
     if after is None:
-        return ["aria2.onDownloadStop"] if was_active else []
-    if after.state is before:
-        return []
-    if after.state in FINAL:
-        bittorrent = after.state is TaskState.COMPLETED and _is_bittorrent(after)
-        # Nodes don't report the start of a download that ends within milliseconds.
-        start = (
-            ["aria2.onDownloadStart"]
-            if before is TaskState.QUEUED and not was_active and after.state is not TaskState.CANCELED
-            else []
-        )
-        return [*start, *(["aria2.onBtDownloadComplete"] if bittorrent else []), FINAL_EVENTS[after.state]]
-    if after.state is TaskState.PAUSED:
-        return ["aria2.onDownloadPause"] if was_active else []
-    return ["aria2.onDownloadStart"] if is_active(after) and not was_active else []
-
-
-def _is_bittorrent(task: Task) -> bool:
-    return any(url[:7].lower() == "magnet:" for url in task.spec.urls)
+        if before.status == "active":
+            yield FINAL_EVENTS["removed"], before.gid
+        return
+    gid, status = gid_of(after), aria2_status(after)
+    # Nodes don't report the start of a download that ends within milliseconds.
+    may_have_started = before.status == "waiting" and before.state is TaskState.QUEUED
+    if gid != before.gid:
+        if may_have_started:
+            yield START, before.gid
+        yield FINAL_EVENTS["complete"], before.gid
+        before, may_have_started = Known(gid), True
+    if (status == "active" != before.status) or (may_have_started and status in ("complete", "error")):
+        yield START, gid
+    if after.torrent and after.state is TaskState.COMPLETED is not before.state:
+        yield "aria2.onBtDownloadComplete", gid
+    if status in FINAL_EVENTS and status != before.status:
+        yield FINAL_EVENTS[status], gid
+    elif (before.status, status) == ("active", "paused"):
+        yield "aria2.onDownloadPause", gid
 
 
 class Notifier:
@@ -86,24 +97,24 @@ class Notifier:
         if not self._clients:
             return
         events = _events(applied.changes) if applied is not None else _events_between(before, self._state)
-        for method, task_id in events:
-            message = notification(method, task_id)
+        for method, gid in events:
+            message = notification(method, gid)
             for client in self._clients.values():
                 client.put(message)
 
 
 class Client:
-    """A WebSocket and its queue of messages. Another website gets none while it is anonymous."""
+    """A WebSocket and its queue of messages. A web page gets none while it is anonymous: with DNS rebinding, any website
+    has the same origin as this node."""
 
     def __init__(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         self._request = request
         self._socket = socket
         self._waiting: asyncio.Queue[str] = asyncio.Queue(MAX_WAITING)
-        origin = request.headers.get("Origin")
-        self._is_foreign = origin is not None and not same_origin(origin, request.headers.get("Host", ""))
+        self._is_page = "Origin" in request.headers
 
     def put(self, message: str) -> None:
-        if self._is_foreign and not is_authorized(self._request):
+        if self._is_page and not is_authorized(self._request):
             return
         try:
             self._waiting.put_nowait(message)
@@ -123,10 +134,10 @@ class Client:
 
 def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
     for before, after in changes:
-        task = after or before
-        if task is not None:
-            state, was_active = (before.state, is_active(before)) if before else (None, False)
-            yield from ((method, task.id) for method in events_of(state, was_active, after))
+        if before is not None:
+            yield from events_of(Known(gid_of(before), aria2_status(before), before.state), after)
+        elif after is not None and not after.hidden:
+            yield from events_of(Known(after.id), after)
 
 
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
@@ -136,5 +147,8 @@ def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str,
     ended = {task_id for state in FINAL for task_id in old.by_state[state].values()}
     running = (task_id for state in RUNNING for task_id in new.by_state[state].values())
     newly_ended = (task_id for state in FINAL for task_id in new.by_state[state].values() if task_id not in ended)
-    for task_id in dict.fromkeys((*active_before, *running, *newly_ended)):
-        yield from ((method, task_id) for method in events_of(None, task_id in active_before, new.tasks.get(task_id)))
+    for task_id in dict.fromkeys((*active_before, *old.seeding, *running, *newly_ended, *new.followed - old.followed)):
+        gid = paired_gid(task_id) if task_id in old.followed else task_id
+        status = "active" if task_id in active_before or task_id in old.seeding else "waiting"
+        state = TaskState.COMPLETED if task_id in ended and task_id in old.seeding else None
+        yield from events_of(Known(gid, status, state), new.tasks.get(task_id))

@@ -14,7 +14,7 @@ from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import HEADER, MAX_RAW_CHARS, shorten_trackers
 from ariacluster.messages import to_text
-from ariacluster_node.aria2_rpc.client_paths import ROOT, path_options
+from ariacluster_node.aria2_rpc.client_paths import path_options
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.system.credential_detection import display_option, public_options, redact_url, restore_headers
 
@@ -132,10 +132,6 @@ def patch_fields(options: Mapping[str, str], task: Task, *, has_checksums: bool)
     if "headers" in fields:
         fields["options"]["header"] = None  # it is among the headers now
     return fields
-
-
-def absolute_folder(folder: str) -> str:
-    return f"{ROOT}/{folder}" if folder else ROOT
 
 
 def header_lines(value: str | None) -> list[str]:

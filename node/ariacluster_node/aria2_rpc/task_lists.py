@@ -2,7 +2,7 @@
 
 from sortedcontainers import SortedList
 
-from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.domain.task import FINAL, Seeding, Task, TaskState
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.state.commands import SetQueuePosition
 from ariacluster_node.state.queue import move_in_queue
@@ -20,19 +20,40 @@ RUNNING = (TaskState.DOWNLOADING, TaskState.DELIVERING)
 Key = tuple[int, int]
 
 
+_STATUSES = {
+    TaskState.PENDING: "waiting",
+    TaskState.QUEUED: "waiting",
+    TaskState.DOWNLOADING: "active",
+    TaskState.DELIVERING: "active",
+    TaskState.PAUSED: "paused",
+    TaskState.COMPLETED: "complete",
+    TaskState.FAILED: "error",
+    TaskState.CANCELED: "removed",
+}
+
+WAITING, STOPPED = ("waiting", "paused"), ("complete", "error", "removed")
+
+
+def aria2_status(task: Task) -> str:
+    """Return aria2's word for the task's state. A torrent stays active while it seeds, and so does a task that moves to
+    another node with its partial download."""
+    if task.seeding and task.state is TaskState.COMPLETED:
+        return "paused" if task.seeding is Seeding.PAUSED else "active"
+    return "active" if task.data_node is not None and task.state is TaskState.QUEUED else _STATUSES[task.state]
+
+
 def is_active(task: Task) -> bool:
-    """Return whether the task is active for aria2 clients. A task that moves to another node with its partial download stays
-    active."""
-    return task.state in RUNNING or (task.state is TaskState.QUEUED and task.data_node is not None)
+    return aria2_status(task) == "active"
 
 
 def is_waiting(task: Task) -> bool:
     """Return whether the task is in aria2's waiting queue, which includes paused downloads."""
-    return task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.PAUSED) and not is_active(task)
+    return aria2_status(task) in WAITING
 
 
 def is_stopped(task: Task) -> bool:
-    return task.state in FINAL
+    """Return whether the task is in aria2's list of results."""
+    return aria2_status(task) in STOPPED and not task.hidden
 
 
 class TaskLists:
@@ -48,6 +69,7 @@ class TaskLists:
         """Return the running tasks in order of submission."""
         state = self._replica.state
         seqs = [seq for task_state in (*RUNNING, TaskState.QUEUED) for seq in state.by_state[task_state]]
+        seqs += (task.seq for task in self._seeders())
         tasks = (state.tasks[state.order[seq]] for seq in sorted(seqs))
         return [task for task in tasks if is_active(task)]
 
@@ -81,8 +103,8 @@ class TaskLists:
         return place
 
     def progress(self, task: Task) -> Progress | None:
-        """Return the latest progress that the task's node reported, until the download has ended."""
-        return self._node_status.progress(task.node, task.id) if task.result is None else None
+        """Return the latest progress that the task's node reported, until it has stopped downloading and seeding."""
+        return self._node_status.last_progress(task) if task.result is None or task.seeding else None
 
     def counts(self) -> tuple[int, int, int]:
         """Return the number of active, waiting and stopped tasks."""
@@ -92,7 +114,15 @@ class TaskLists:
         moving = sum(map(is_active, queued))
         waiting = count[TaskState.PENDING] + count[TaskState.PAUSED] + count[TaskState.QUEUED] - moving
         active = sum(count[task_state] for task_state in RUNNING) + moving
-        return active, waiting, sum(count[task_state] for task_state in FINAL)
+        seeders = self._seeders()
+        uploading = sum(map(is_active, seeders))
+        stopped = sum(count[task_state] for task_state in FINAL) - len(seeders) - len(state.hidden)
+        return active + uploading, waiting + len(seeders) - uploading, stopped
+
+    def _seeders(self) -> list[Task]:
+        """Return the completed tasks that clients don't see as complete yet."""
+        state = self._replica.state
+        return [task for task_id in state.seeding if (task := state.tasks[task_id]).state is TaskState.COMPLETED]
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""

@@ -1,6 +1,6 @@
 """Describe tasks as `tellStatus` does, with their files, URIs, servers and peers.
 
-`StatusReader` collects what the replicated state lacks: the contents of uploaded torrents, and the details from the aria2c
+`StatusReader` collects what the replicated state lacks: the contents of torrents, and the details from the aria2c
 that runs a download. The functions below it only convert.
 """
 
@@ -9,25 +9,30 @@ import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
+
+from msgspec.structs import replace
 
 from ariacluster.domain import task_validation
-from ariacluster.domain.aria2_options import LAST_ERROR_CODE
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.file_selection import selected_numbers
-from ariacluster.domain.task import FINAL, Document, Task, TaskState, name_of
+from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, info_hash_of, split
-from ariacluster.messages import to_text
 from ariacluster.protocol.resources import LiveResource, LiveServer
 from ariacluster_node.api.services import Services
-from ariacluster_node.aria2_rpc.options import ROOT, absolute_folder
-from ariacluster_node.aria2_rpc.task_lists import TaskLists, is_active
-from ariacluster_node.system.credential_detection import redact_tracker, redact_url
+from ariacluster_node.aria2_rpc.client_paths import client_dir, client_path
+from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError, error_fields
+from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
+from ariacluster_node.aria2_rpc.options import shown_urls
+from ariacluster_node.aria2_rpc.task_lists import STOPPED, TaskLists, aria2_status, is_active
+from ariacluster_node.system.credential_detection import redact_tracker
 from ariacluster_node.system.status_report import Progress
-from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.tasks.contents import FETCH_TIMEOUT_S, MAX_CACHED_BYTES, Contents, TaskContents, has_more_files
 
 Struct = dict[str, Any]
+
+METADATA = "[METADATA]"
+"""Starts the path of a magnet link's metadata. Clients skip such downloads."""
 
 PIECE_LENGTH = 1024 * 1024
 """aria2's default, for downloads other than torrents."""
@@ -37,20 +42,6 @@ METADATA_PIECE_LENGTH = 16 * 1024
 
 MAX_PIECES = 2**23
 """Limit of the pieces in a generated bitfield, because their number comes from another node and may be huge."""
-
-STATUSES = {
-    TaskState.PENDING: "waiting",
-    TaskState.QUEUED: "waiting",
-    TaskState.DOWNLOADING: "active",
-    TaskState.DELIVERING: "active",
-    TaskState.PAUSED: "paused",
-    TaskState.COMPLETED: "complete",
-    TaskState.FAILED: "error",
-    TaskState.CANCELED: "removed",
-}
-
-REMOVED = 31
-"""aria2's error code of a download that a user removed."""
 
 LIVE_TIMEOUT_S = 1.0
 """Time limit for the node that runs a download, in seconds. After that, its last answer is used."""
@@ -67,21 +58,16 @@ ACTIVE_MAX_AGE_S = 0.25
 MAX_ACTIVE_LISTS = 20
 """Limit of such lists: there is one for each set of keys that clients ask for."""
 
-LIVE_KEYS = frozenset(
-    {"bitfield", "files", "numPieces", "numSeeders", "pieceLength", "seeder", "uploadLength", "uploadSpeed"}
-)
-"""Keys whose values only the aria2c that runs a torrent knows."""
+LIVE_KEYS = frozenset({"bitfield", "files"})
+"""Keys whose values only the aria2c that runs a download knows."""
 
-URL_LIVE_KEYS = frozenset({"bitfield", "files"})
-"""The same for other downloads."""
-
-TORRENT_TIMEOUT_S = 1.0
-"""Time limit for torrents that this node has to fetch from another one, in seconds."""
+CONTENT_KEYS = LIVE_KEYS | {"bittorrent", "numPieces", "pieceLength"}
+"""Keys whose values come from a torrent."""
 
 MAX_CACHED = 1_000
-"""Limit of cached answers, and of cached torrents."""
+"""Limit of cached answers of other nodes."""
 
-T = TypeVar("T")
+_NO_PROGRESS = Progress(attempt=0)
 
 
 class LazyList:
@@ -95,34 +81,32 @@ class LazyList:
 
 
 class StatusReader:
-    def __init__(self, services: Services, lists: TaskLists, documents: Documents) -> None:
+    def __init__(self, services: Services, lists: TaskLists, contents: TaskContents) -> None:
         self._live_details = services.live_details
         self._heartbeats = services.heartbeats
         self._lists = lists
-        self._documents = documents
+        self._contents = contents
         self._active: dict[tuple[str, ...], tuple[float, list[Struct]]] = {}
         """Recent descriptions of all active tasks by keys: many clients ask for the same every second."""
         services.replica.watch(lambda _: self._active.clear())
         self._live: OrderedDict[str, LiveResource] = OrderedDict()
         self._asked_at: dict[str, float] = {}
-        self._torrents: OrderedDict[str, Torrent] = OrderedDict()
 
     async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
         """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
-        if any(map(is_active, tasks)):
+        if any(task.progress_node or is_active(task) for task in tasks):
             await self._heartbeats.refresh()
-        torrents = await self._torrents_of(tasks)
+        contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
         wanted = frozenset(keys)
 
         def describe(task: Task) -> Struct:
-            torrent = torrents.get(task.spec.document.digest) if task.spec.document else None
-            return status_of(task, self._lists.progress(task), torrent, self.latest(task), wanted)
+            return status_of(task, self._lists.progress(task), contents.get(task.id), self.latest(task), wanted)
 
         return LazyList(lambda: map(describe, tasks))
 
     async def describe_one(self, task: Task, keys: Sequence[str]) -> Struct:
         """Describe a task with the latest details from its node."""
-        if not keys or not (LIVE_KEYS if is_document_link(task) else URL_LIVE_KEYS).isdisjoint(keys):
+        if task.result is None and (not keys or not LIVE_KEYS.isdisjoint(keys)):
             await self.refresh(task)
         [found] = await self.describe([task], keys)
         return found
@@ -145,146 +129,131 @@ class StatusReader:
 
     async def refresh(self, task: Task) -> LiveResource | None:
         """Ask the node that runs the task, and return its answer or the last known one."""
-        if is_active(task) and task.result is None:
+        if is_active(task):
             with contextlib.suppress(AriaClusterError, TimeoutError):
                 async with asyncio.timeout(LIVE_TIMEOUT_S):
-                    answer = await self._live_details.fetch(task.id, relayed=False)
+                    answer = await self._live_details.ask_aria2(task)
                 if answer.running:
-                    _remember(self._live, task.id, answer)
+                    self._live[gid_of(task)] = answer
+                    self._live.move_to_end(gid_of(task))
+                    if len(self._live) > MAX_CACHED:
+                        self._live.popitem(last=False)
         return self.latest(task)
 
     async def _refresh_all(self, tasks: Iterable[Task]) -> None:
-        """Refresh the active torrents whose details are old: the state has neither their files nor their peers."""
+        """Refresh the active torrents whose details are old: the state lacks the progress of their files."""
         now = asyncio.get_running_loop().time()
         self._asked_at = {task_id: at for task_id, at in self._asked_at.items() if now - at < LIVE_MAX_AGE_S}
-        due = (task for task in tasks if is_active(task) and task.id not in self._asked_at and is_document_link(task))
+        due = (task for task in tasks if task.document and not task.result and task.id not in self._asked_at)
         chosen = list(islice(due, MAX_REFRESHED_TORRENTS))
         self._asked_at |= {task.id: now for task in chosen}
         await asyncio.gather(*map(self.refresh, chosen))
 
     def latest(self, task: Task) -> LiveResource | None:
         """Return the last answer about an unfinished task."""
-        return self._live.get(task.id) if task.result is None else None
+        return self._live.get(gid_of(task)) if task.result is None or task.seeding else None
 
-    async def _torrents_of(self, tasks: Iterable[Task]) -> dict[str, Torrent]:
-        """Return the uploaded torrents of these tasks by digest, as far as they can be read soon."""
-        documents = {
-            document.digest: document
-            for task in tasks
-            if (document := task.spec.document) is not None and document.kind == "torrent"
-        }
-        missing = [document for digest, document in documents.items() if digest not in self._torrents]
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + TORRENT_TIMEOUT_S
-        for document in missing:
-            if clock() < deadline:
-                await self._read_torrent(document, deadline)
-        return {digest: self._torrents[digest] for digest in documents if digest in self._torrents}
-
-    async def _read_torrent(self, document: Document, deadline: float) -> None:
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._documents.ensure_local(document.digest)
-            # Parsing has no deadline: it can't be stopped, and the client would get a wrong list of files.
-            torrent = await self._documents.read_torrent(document)
-        except (AriaClusterError, TimeoutError):
-            return
-        _remember(self._torrents, document.digest, torrent)
+    async def _contents_of(self, tasks: Iterable[Task]) -> dict[str, Contents]:
+        """Return the contents of these tasks by id, as far as they can be read soon."""
+        found: dict[str, Contents] = {}
+        deadline, room = asyncio.get_running_loop().time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES
+        for task in filter(has_more_files, tasks):
+            if contents := await self._contents.read(task, deadline):
+                found[task.id] = contents
+                if (room := room - contents.memory_bytes) < 0:
+                    raise RpcError(TOO_LARGE)
+        return found
 
 
 def is_document_link(task: Task) -> bool:
-    return any(map(task_validation.is_document, task.spec.urls))
-
-
-def _remember(cache: OrderedDict[str, T], key: str, value: T) -> None:
-    cache[key] = value
-    cache.move_to_end(key)
-    if len(cache) > MAX_CACHED:
-        cache.popitem(last=False)
+    return task.torrent is not None or any(map(task_validation.is_document, task.spec.urls))
 
 
 def status_of(
     task: Task,
     progress: Progress | None = None,
-    torrent: Torrent | None = None,
+    contents: Contents | None = None,
     live: LiveResource | None = None,
     wanted: frozenset[str] = frozenset(),
 ) -> Struct:
-    """Return the answer of `tellStatus`. `torrent`: contents of an uploaded torrent. `live`: the last report of the aria2c that
-    runs the task. `wanted`: the keys to return; all if there are none."""
-    result, active = task.result, is_active(task)
-    if progress is not None and progress.attempt != task.attempt:
-        progress = None
-    is_complete = task.state is TaskState.COMPLETED
-    if result is not None:
-        total, completed = result.total_bytes or int(not is_complete), _arrived(task, result.total_bytes)
-    elif progress is not None:
-        total = progress.total or task.size
-        completed = _arrived(task, total) if 0 < total <= progress.completed else progress.completed
+    """Return the answer of `tellStatus`. `live`: the last report of the aria2c that runs the task. `wanted`: the keys to
+    return; all if there are none."""
+    state, progress = aria2_status(task), progress or _NO_PROGRESS
+    current = progress if state == "active" else _NO_PROGRESS
+    has_arrived = task.state is TaskState.COMPLETED
+    if task.result is not None:
+        total = downloaded = task.result.total_bytes
     else:
-        total, completed = task.size, 0
-    info_hash = _info_hash(task)
+        total, downloaded = task.size if task.torrent else progress.total or task.size, progress.completed
+    torrent, info_hash = contents.torrent if contents else None, _info_hash(task)
+    if not (total or has_arrived) and (task.result or task.document):
+        total = 1  # an empty download needs a byte that can be missing
+    completed = _arrived(task, downloaded, total)
     piece_length = _piece_length(info_hash, torrent, live)
-    pieces = -(-(torrent.size if torrent else total) // piece_length)
+    piece_count = -(-(torrent.size if torrent else total) // piece_length)
+    pieces = task.checkpoint.pieces.hex() if task.checkpoint else ""
+    if live and live.pieces and (state == "active" or not pieces):
+        pieces = live.pieces
     status: Struct = {
         "completedLength": str(completed),
-        "connections": str(progress.connections if active and progress else 0),
-        "dir": _folder(task),
-        "downloadSpeed": str(progress.speed if active and progress else 0),
-        "gid": task.id,
-        "numPieces": str(live.piece_count if live and live.piece_count else pieces),
+        "connections": str(current.connections),
+        "dir": client_dir(task),
+        "downloadSpeed": str(current.speed),
+        "gid": gid_of(task),
+        "numPieces": str(live.piece_count if live and live.piece_count and not torrent else piece_count),
         "pieceLength": str(piece_length),
-        "status": "active" if active else STATUSES[task.state],
+        "status": state,
         "totalLength": str(total),
-        "uploadLength": str(live.uploaded if live else 0),
-        "uploadSpeed": str(live.upload_speed if live and active else 0),
+        "uploadLength": str(max(task.uploaded, progress.uploaded)),
+        "uploadSpeed": str(current.upload_speed),
+        **error_fields(task),
     }
     if not wanted or "files" in wanted:
-        files = LazyList(lambda: _files(task, total, completed, torrent, live))
+        files = LazyList(
+            lambda: _content_files(task, contents, pieces) if contents else _files(task, total, completed, live)
+        )
         # Most downloads have one file, and a plain list is encoded faster.
-        status["files"] = files if torrent or live or (result and len(result.files) > 1) else list(files)
-    if is_complete and (not wanted or "bitfield" in wanted):
-        status["bitfield"] = _full_bitfield(pieces)
-    elif live and live.pieces:
-        status["bitfield"] = live.pieces
+        status["files"] = files if contents or live or (task.result and task.result.file_count > 1) else list(files)
+    if task.result and (not wanted or "bitfield" in wanted):
+        status["bitfield"] = _full_bitfield(piece_count)
+    elif pieces:
+        status["bitfield"] = pieces
+    if task.metadata:
+        status["following"] = task.id
     if info_hash:
-        status["infoHash"] = info_hash
-        status["numSeeders"] = str(live.seeders if live and active else 0)
-        status["seeder"] = _flag(is_complete)
+        status |= {"infoHash": info_hash, "numSeeders": str(current.seeders)}
+        if state not in STOPPED:
+            status["seeder"] = _flag(has_arrived and state == "active")
         if not wanted or "bittorrent" in wanted:
             status["bittorrent"] = _bittorrent(task, torrent)
-    if task.state in FINAL:
-        code, status["errorMessage"] = _error(task)
-        status["errorCode"] = str(code)
-    elif task.state is TaskState.PENDING and task.failures:
-        status["errorMessage"] = to_text(task.failures[-1].message)  # without a code, which clients take for the end
+    return _only(status, wanted)
+
+
+def metadata_status(download: Task, wanted: frozenset[str]) -> Struct:
+    """Return the answer of `tellStatus` for the finished download of a torrent's metadata; see `gids.find_download`."""
+    [file] = download.files_in()
+    path = METADATA + file.path if _is_magnet(download) else _path_of(download, file.path)
+    status = status_of(download) | {
+        "dir": client_dir(replace(download, result=None)),
+        "files": [_file(1, path, file.length, file.length, uris_of(download))],
+        "followedBy": [paired_gid(download.id)],
+    }
+    return _only(status, wanted)
+
+
+def _only(status: Struct, wanted: frozenset[str]) -> Struct:
     return {key: value for key, value in status.items() if key in wanted} if wanted else status
 
 
-def _arrived(task: Task, length: int) -> int:
-    """Return the completed bytes of a downloaded file or task. One is missing until the delivery has ended, because Sonarr
+def _arrived(task: Task, downloaded: int, length: int) -> int:
+    """Return the completed bytes of a file or task. One is missing until the files are published and delivered, because Sonarr
     and others take an active download with all its bytes for a complete one that seeds."""
-    return length if task.state is TaskState.COMPLETED else max(0, length - 1)
-
-
-def _folder(task: Task) -> str:
-    """Return the task's folder with the name that it has at the first location, whose disk may have refused the given one."""
-    if task.spec.dir and (files := task.files_in()):
-        return absolute_folder("/".join(files[0].path.split("/")[:-1][: task.spec.dir.count("/") + 1]))
-    return absolute_folder(task.spec.dir)
-
-
-def _error(task: Task) -> tuple[int, str]:
-    if task.state is TaskState.FAILED:
-        last = task.failures[-1] if task.failures else None
-        code = last.code if last and 0 < last.code <= LAST_ERROR_CODE else 1  # clients know only aria2's codes
-        return code, to_text(task.reason or (last.message if last else ""))
-    return (REMOVED if task.state is TaskState.CANCELED else 0), ""
+    return downloaded if task.state is TaskState.COMPLETED or not length else min(downloaded, length - 1)
 
 
 def _info_hash(task: Task) -> str:
-    if task.spec.document is not None:
-        return task.spec.document.info_hash
+    if torrent := task.torrent:
+        return torrent.info_hash
     return info_hash_of(task.spec.urls[0]) if _is_magnet(task) else ""
 
 
@@ -303,7 +272,7 @@ def _full_bitfield(pieces: int) -> str:
 
 
 def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
-    described: Struct = {"info": {"name": torrent.name if torrent else name_of(task)}}
+    described: Struct = {"info": {"name": task.torrent.name}} if task.torrent else {}
     if torrent is None:
         links = fields(split(task.spec.urls[0]).query, "tr") if task.spec.urls else ()
         return described | {"announceList": [[redact_tracker(link)] for link in links]}
@@ -316,52 +285,37 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     return described
 
 
-def _files(
-    task: Task, total: int, completed: int, torrent: Torrent | None, live: LiveResource | None
-) -> Iterable[Struct]:
-    result = task.result
-    if result is not None and (torrent is None or len(result.files) == result.file_count):
-        return (
-            _file(
-                number,
-                f"{ROOT}/{file.path}",
-                file.length,
-                _arrived(task, file.length),
-                uris_of(task) if number == 1 else [],
-            )
-            for number, file in enumerate(task.files_in(), 1)
-        )
-    if live is not None and live.files:
-        return (
-            _file(number, f"{ROOT}/{file.path}", file.length, file.completed, uris_of(task), file.selected)
-            for number, file in enumerate(live.files, 1)
-        )
-    folder = _folder(task)
-    if torrent is not None:
-        wanted = selected_numbers(task.spec.options, len(torrent.files))
-        top_folder = folder if torrent.single else f"{folder}/{name_of(task) if result else torrent.name}"
-        return (
-            _file(
-                number,
-                f"{top_folder}/{file.path}",
-                file.length,
-                _arrived(task, file.length) if result else 0,
-                [],
-                number in wanted,
-            )
-            for number, file in enumerate(torrent.files, 1)
-            if not file.padding
-        )
-    return [_file(1, _path(task, folder, total), total, completed, uris_of(task))]
+def _content_files(task: Task, contents: Contents, pieces: str) -> Iterator[Struct]:
+    for number, (file, done) in enumerate(zip(contents.files, contents.completed(task, pieces), strict=True), 1):
+        path = client_path(task, file.path)
+        yield _file(number, path, file.length, _arrived(task, done, file.length), [], file.selected)
 
 
-def _path(task: Task, folder: str, total: int) -> str:
+def _files(task: Task, total: int, completed: int, live: LiveResource | None) -> Iterator[Struct]:
+    """Yield the files of a task without `Contents`. If some are unknown, one entry stands for all, so that no client takes a
+    part for the whole."""
+    files: Sequence[tuple[str, int, int]] = ()
+    if task.result and len(task.result.files) == task.result.file_count:
+        files = [(file.path, file.length, file.length) for file in task.files_in()]
+    elif live and not (task.result or task.torrent):
+        files = [(file.path, file.length, file.completed) for file in live.files]
+    for number, (path, length, done) in enumerate(files, 1):
+        uris = uris_of(task) if number == 1 else []
+        yield _file(number, client_path(task, path), length, _arrived(task, done, length), uris)
+    if not files:
+        yield _file(1, _path(task), total, completed, uris_of(task))
+
+
+def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
-    if _is_magnet(task) and not (is_active(task) and total):
-        return f"[METADATA]{name_of(task)}"
-    if task.spec.out or task.spec.document or is_active(task) or task.result:
-        return f"{folder}/{name_of(task)}"
-    return ""
+    if _is_magnet(task) and not task.metadata:
+        return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), _info_hash(task))
+    is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
+    return _path_of(task, name_of(task)) if is_named else ""
+
+
+def _path_of(task: Task, name: str) -> str:
+    return client_path(task, f"{task.spec.dir}/{name}" if task.spec.dir else name)
 
 
 def _is_magnet(task: Task) -> bool:
@@ -381,10 +335,10 @@ def _file(number: int, path: str, length: int, completed: int, uris: Sequence[St
 
 def uris_of(task: Task) -> list[Struct]:
     """Return the answer of `getUris`. Passwords are redacted."""
-    if task.spec.document is not None or _is_magnet(task):
+    if task.spec.document or task.metadata or _is_magnet(task):
         return []
     status = "used" if is_active(task) or (task.state in FINAL and task.attempt) else "waiting"
-    return [{"status": status, "uri": redact_url(url)} for url in task.spec.urls]
+    return [{"status": status, "uri": url} for url in shown_urls(task)]
 
 
 def servers_of(task: Task, live: LiveResource) -> list[Struct]:

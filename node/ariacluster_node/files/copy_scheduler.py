@@ -1,4 +1,4 @@
-"""The leader's loop that runs the plan of `copy_placement` for the tasks that have changed."""
+"""The leader's loop that runs the plan of `copy_placement` for the tasks that have changed, and removes hidden ones."""
 
 import asyncio
 from collections.abc import Iterable
@@ -13,11 +13,12 @@ from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files import copy_placement
 from ariacluster_node.scheduler import decisions
 from ariacluster_node.scheduler.placement import Candidate
-from ariacluster_node.state.commands import Command, WantCopy
-from ariacluster_node.state.file_locations import folders_of, size_of
+from ariacluster_node.state.commands import Command, Dismiss, WantCopy
+from ariacluster_node.state.file_locations import folders_of, has_duties, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import TaskErrors
+from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import WakeEvent
 
 log = structlog.get_logger()
@@ -45,7 +46,8 @@ def free_space(candidates: Iterable[Candidate]) -> dict[str, int]:
 class CopyScheduler:
     """Runs on every node to know which tasks lack copies, but acts only on the leader."""
 
-    def __init__(self, replica: Replica, node_status: NodeStatuses) -> None:
+    def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
+        self._clock = clock
         self._replica = replica
         self._node_status = node_status
         self._errors = TaskErrors(replica)
@@ -77,7 +79,9 @@ class CopyScheduler:
             self._next_full_check = 0.0
             self._wake()
         for before, after in applied.changes if applied else ():
-            if (task := after or before) and (task.id in self._replica.state.watched or task.id in self._lacking):
+            if (task := after or before) and (
+                task.hidden or task.id in self._replica.state.watched or task.id in self._lacking
+            ):
                 self._due.add(task.id)
                 self._wake()
 
@@ -88,7 +92,7 @@ class CopyScheduler:
         available = set(free) if leads else None
         if now >= self._next_full_check or available != self._available:
             self._next_full_check, self._available = now + FULL_CHECK_S, available
-            due.update(state.watched, self._lacking)
+            due.update(state.watched, state.hidden, self._lacking)
         task_ids = list(due)
         for start in range(0, len(task_ids), TASKS_PER_STEP):
             if commands := self._decide(task_ids[start : start + TASKS_PER_STEP], free, leads):
@@ -110,6 +114,8 @@ class CopyScheduler:
                     commands += (planned := copy_placement.plan(task, folders, free))
                     for folder in free.keys() & {one.folder for one in planned if isinstance(one, WantCopy)}:
                         free[folder] -= size_of(task)
+                    if task.hidden and not has_duties(task, self._clock.now()):
+                        commands.append(Dismiss(task.id))
                 elif leads and task:
                     self._next_full_check = 0.0
         return commands

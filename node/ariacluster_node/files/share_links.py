@@ -1,7 +1,7 @@
 """Links to the files of a task that work without a login, until they expire or are revoked.
 
 A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
-So every node can check it, nothing is stored, and locking ends all links. The signature includes the
+So every node can check it, only its expiry is stored, and locking ends all links. The signature includes the
 task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
 leads to files that were downloaded again.
 """
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.task import Task, name_of
-from ariacluster_node.state.commands import RevokeLinks
+from ariacluster_node.state.commands import RecordShare, RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 
@@ -39,7 +39,7 @@ class ShareLinks:
         self._clock = clock
         self._key = key
 
-    def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
+    async def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
         """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
         if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
@@ -52,6 +52,7 @@ class ShareLinks:
         if task.result.file_count == 1:
             file = 1
         expires_at = self._clock.now() // 1000 + seconds
+        await self._replica.change(RecordShare(task.id, expires_at * 1000))
         content = _CONTENT.pack(bytes.fromhex(task.id), file, expires_at)
         return urlsafe_b64encode(content + self._sign(content, task)).decode().rstrip("="), expires_at * 1000
 

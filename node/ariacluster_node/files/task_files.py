@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
-from ariacluster.domain.task import CopyState, Result, Task, TaskState, name_of
+from ariacluster.domain.task import CopyState, FileEntry, Result, Task, TaskState, name_of
 from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesResource
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
@@ -87,6 +87,21 @@ class TaskFiles:
         if readers := readers_of(task, folders_of(self._replica.state.members)):
             return self._known_files(task, readers[0].id)
         return TaskFilesResource(id=task.id, complete=task.result is not None, online=False)
+
+    async def published(self, task: Task) -> tuple[FileEntry, ...]:
+        """Return all files of a downloaded task with their paths in its best copy. Raises `Unavailable`, `NotFound`."""
+        members, me = self._replica.state.members, self._replica.node_id
+        nodes = self.nodes_to_ask(task, relayed=False)
+        node = next((one for one in nodes if members[one].folder == task.copies[0].folder), None)
+        if node is None:
+            raise NotReady("file_error.moved")
+        if node == me:
+            files = await self._local_files(task)
+        else:
+            files = (await self._peers.fetch_files(self._address_of(node), task.id)).files
+        if task.result is None or len(files) != task.result.file_count:
+            raise NotReady("file_error.moved")
+        return tuple(FileEntry(file.path, file.length) for file in files)
 
     async def refresh(self, task: Task) -> None:
         """Have the task's copies checked before a decision that depends on them. Those that don't answer count as they are."""

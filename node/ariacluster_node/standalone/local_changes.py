@@ -22,6 +22,7 @@ from ariacluster_node.state.commands import (
     Command,
     Complete,
     CompleteEarlier,
+    Dismiss,
     Edit,
     Fail,
     HandoffDone,
@@ -61,7 +62,7 @@ RunControl = Pause | Resume | Cancel | Retry | Relink
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
-    RunControl | Edit | SetQueuePosition | Remove | RecordSeeding | StopSeeding | SetCheckpoint | RecordDocument
+    RunControl | Edit | SetQueuePosition | Remove | Dismiss | RecordSeeding | StopSeeding | SetCheckpoint | RecordDocument
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""

@@ -136,6 +136,9 @@ class ClusterState:
         """Tasks by their `seeder`."""
         self.torrents: dict[str, set[str]] = {}
         """Tasks by their `active_torrent`. Only a merge leaves several with the same one."""
+        self.hidden: set[str] = set()
+        self.followed: set[str] = set()
+        """Tasks whose link has led to a torrent."""
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
@@ -253,6 +256,10 @@ class ClusterState:
             self.queue.add(task)
         if info_hash := active_torrent(task):
             self.torrents.setdefault(info_hash, set()).add(task.id)
+        if task.hidden:
+            self.hidden.add(task.id)
+        if task.metadata:
+            self.followed.add(task.id)
         if is_watched(task):
             self.watched[task.id] = None
         if task.seeding:
@@ -347,7 +354,7 @@ class ClusterState:
             allowed = [state for state in TaskState if state in transition.sources]
             reason = message("refused.state", id=task.id, state=task.state, action=name, allowed=allowed)
             return Refusal("invalid_transition", reason)
-        task = msgspec.structs.replace(task, state=transition.target, updated_at=at, **fields)
+        task = msgspec.structs.replace(task, state=transition.target, updated_at=at, hidden=False, **fields)
         self.put(msgspec.structs.replace(task, checkpoint=None) if task.checkpoint and not task.progress_node else task)
         return None
 
@@ -402,6 +409,8 @@ class ClusterState:
             if not self.torrents[info_hash]:
                 del self.torrents[info_hash]
         self.watched.pop(task.id, None)
+        self.hidden.discard(task.id)
+        self.followed.discard(task.id)
         self.seeding.pop(task.id, None)
         if seeder := task.seeder:
             self.seeders[seeder].discard(task.id)

@@ -314,6 +314,13 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
     data: bool = False
 
 
+class Dismiss(msgspec.Struct, frozen=True, tag="dismiss"):
+    """Remove a task that has ended. If its files still need it (`has_duties`), only hide it from aria2 clients; the leader
+    dismisses it again when they don't."""
+
+    task: str
+
+
 class Verify(msgspec.Struct, frozen=True, tag="verify"):
     """Have every copy of the task compared with its digests."""
 
@@ -391,6 +398,13 @@ class UseOrigin(msgspec.Struct, frozen=True, tag="use_origin"):
     task: str
     attempt: int
     message: str
+
+
+class RecordShare(msgspec.Struct, frozen=True, tag="record_share"):
+    """Record that a link to files of the task is valid until `until` (ms since the epoch)."""
+
+    task: str
+    until: int
 
 
 class RevokeLinks(msgspec.Struct, frozen=True, tag="revoke_links"):
@@ -636,7 +650,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 """Commands about the copies of one task."""
 
 Command = (
-    TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | RevokeLinks | UpdateSettings
+    TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | RecordShare | RevokeLinks | UpdateSettings
     | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand
 )  # fmt: skip
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
+    FINAL,
     NO_DATA,
     Copy,
     CopyJob,
@@ -27,11 +28,13 @@ from ariacluster_node.state import failure_commands
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import (
     CancelCopy,
+    Dismiss,
     DropCopy,
     Fail,
     FinishDelivery,
     LoseFiles,
     Outcome,
+    RecordShare,
     Refusal,
     Remove,
     ReportCopy,
@@ -46,6 +49,7 @@ from ariacluster_node.state.file_locations import (
     copies_with_files,
     copy_hash,
     folders_of,
+    has_duties,
     has_nothing_to_deliver,
     is_delivered,
     may_drop,
@@ -290,12 +294,28 @@ def _remove(state: ClusterState, task: Task, command: Remove, _at: int) -> Outco
     return None
 
 
+def _dismiss(state: ClusterState, task: Task, _command: Dismiss, at: int) -> Outcome:
+    if task.state not in FINAL or task.seeding:
+        return Refusal("conflict", message("refused.edited", id=task.id))
+    if not has_duties(task, at):
+        state.drop(task)
+    elif not task.hidden:
+        state.put(replace(task, hidden=True))
+    return None
+
+
 def _use_origin(state: ClusterState, task: Task, command: UseOrigin, at: int) -> Outcome:
     return state.transition(task, "release", at, reason=command.message, source="", **NO_DATA, size=0, validator="")
 
 
+def _record_share(state: ClusterState, task: Task, command: RecordShare, _at: int) -> Outcome:
+    if command.until > task.shared_until:
+        state.put(replace(task, shared_until=command.until))
+    return None
+
+
 def _revoke_links(state: ClusterState, task: Task, _command: RevokeLinks, _at: int) -> Outcome:
-    state.put(replace(task, link_revision=task.link_revision + 1))
+    state.put(replace(task, link_revision=task.link_revision + 1, shared_until=0))
     return None
 
 
@@ -308,6 +328,8 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     LoseFiles: _lose_files,
     Verify: _verify,
     Remove: _remove,
+    Dismiss: _dismiss,
+    RecordShare: _record_share,
     UseOrigin: _use_origin,
     RevokeLinks: _revoke_links,
 }

@@ -63,6 +63,15 @@ def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
     return task.state is TaskState.DELIVERING and not copies_with_files(task, folders)
 
 
+def has_duties(task: Task, now: int) -> bool:
+    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link. `now` in ms."""
+    if not any(copy.state is not CopyState.WANTED for copy in task.copies):
+        return False
+    is_moving = task.delivery_due or any(copy.job or copy.surplus for copy in task.copies)
+    needs_copies = task.state is TaskState.COMPLETED and (is_moving or task.spec.copies not in (None, 1))
+    return needs_copies or task.shared_until > now
+
+
 def readers_of(task: Task, folders: Folders) -> list[Member]:
     """Return the nodes that may have files of the task, those with the best copies first, or the one that downloads them."""
     if task.state is TaskState.DOWNLOADING:

@@ -18,7 +18,6 @@ from ariacluster_node.state.commands import (
     RecordDocument,
     Release,
     Relink,
-    Remove,
     Resume,
     Retry,
     Start,
@@ -40,7 +39,6 @@ KIND_BY_COMMAND: dict[type, Kind] = {
     Relink: Kind.TASK_RELINKED,
     Edit: Kind.TASK_EDITED,
     Cancel: Kind.TASK_CANCELED,
-    Remove: Kind.TASK_REMOVED,
     UseSpare: Kind.TASK_RELEASED,
     Withdraw: Kind.TASK_RELEASED,
     UseOrigin: Kind.TASK_RELEASED,
@@ -77,6 +75,8 @@ def kind_of(command: Command, before: Task | None, after: Task | None) -> Kind |
         if command.replaces is None or after is None or (before and before.state is after.state):
             return None
         return KIND_BY_STATE.get(after.state, None if before else Kind.TASK_SUBMITTED)
+    if before and after is None:
+        return Kind.TASK_REMOVED
     if before and after and after.state is TaskState.COMPLETED is not before.state:
         return Kind.TASK_COMPLETED
     if isinstance(command, Cancel) and after and after.state is TaskState.COMPLETED:

@@ -1,20 +1,19 @@
 """Live details of a task: pieces, files, servers and peers. Any node forwards the request to the one that runs the task."""
 
-from itertools import islice
-from pathlib import PurePosixPath
+from msgspec.structs import replace
 
-from ariacluster.domain.aria2_options import may_seed
-from ariacluster.domain.file_selection import selected_numbers
-from ariacluster.domain.task import Task, TaskState
+from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.task import Seeding, Task, TaskState
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.resources import LiveFile, LiveResource, LiveServer
-from ariacluster.protocol.routes import MAX_LIVE_FILES
 from ariacluster_node.aria2.interface import Downloader
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
+from ariacluster_node.system.concurrency import finish_in_thread
 from ariacluster_node.system.credential_detection import redact_url
+from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
-from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.tasks.contents import Contents, TaskContents
 
 
 class LiveDetails:
@@ -24,22 +23,30 @@ class LiveDetails:
         task_actions: TaskActions,
         downloader: Downloader,
         peer_client: PeerClient,
-        documents: Documents,
+        contents: TaskContents,
     ) -> None:
         self._replica = replica
         self._task_actions = task_actions
         self._downloader = downloader
         self._peer_client = peer_client
-        self._documents = documents
+        self._contents = contents
 
     async def fetch(self, task_id: str, *, relayed: bool) -> LiveResource:
-        """Return aria2's details of a running task, or the files of a torrent that waits. Raises `Unavailable` if another
-        node doesn't answer. `relayed`: another node has forwarded the request, so don't forward it again."""
+        """Return the details of a running task, and the files of a torrent in any state. Raises `Unavailable` if another
+        node doesn't answer. `relayed`: another node has forwarded the request, and adds the files of a torrent itself."""
         task = self._task_actions.find(task_id)
-        seeds = task.result is not None and may_seed(task.spec.options)
-        node = task.node if task.state is TaskState.DOWNLOADING or seeds else None
+        live = await self.ask_aria2(task, relayed=relayed)
+        if relayed or task.torrent is None:
+            return live
+        if (contents := await self._contents.read(task)) is None:
+            raise Unavailable("document.unavailable")
+        return await finish_in_thread(_with_files, live, task, contents)
+
+    async def ask_aria2(self, task: Task, *, relayed: bool = False) -> LiveResource:
+        """Like `fetch`, but without the files of a torrent."""
+        node = task.node if task.state is TaskState.DOWNLOADING or task.seeding is Seeding.ACTIVE else None
         if node is None or (relayed and node != self._replica.node_id):
-            return LiveResource(id=task.id, running=False, files=await self._torrent_files(task))
+            return LiveResource(id=task.id, running=False)
         if node != self._replica.node_id:
             member = self._replica.state.members.get(node)
             return (
@@ -60,7 +67,7 @@ class LiveDetails:
             piece_length=detail.piece_length,
             piece_count=detail.piece_count,
             pieces=detail.pieces,
-            files=[
+            files=fitting(
                 LiveFile(
                     path=folder + file.name,
                     length=file.length,
@@ -68,8 +75,9 @@ class LiveDetails:
                     selected=file.selected,
                     number=file.number,
                 )
-                for file in detail.files[:MAX_LIVE_FILES]
-            ],
+                for file in (() if task.torrent else detail.files)
+            ),
+            file_count=len(detail.files),
             servers=[LiveServer(uri=uri, speed=speed) for uri, speed in speeds.items()],
             peers=list(detail.peers),
             trackers=[_tracker(url) for url in detail.trackers],
@@ -78,26 +86,15 @@ class LiveDetails:
             uploaded=detail.uploaded,
         )
 
-    async def _torrent_files(self, task: Task) -> list[LiveFile]:
-        """Return the files of an uploaded torrent that is not completed."""
-        spec = task.spec
-        if spec.document is None or spec.document.kind != "torrent" or task.result is not None:
-            return []
-        torrent = await self._documents.read_torrent(spec.document)
-        folder = PurePosixPath(spec.dir, "" if torrent.single else torrent.name)
-        selected = selected_numbers(spec.options, len(torrent.files))
-        files = (
-            LiveFile(
-                path=str(folder / file.path),
-                length=file.length,
-                completed=0,
-                selected=number in selected,
-                number=number,
-            )
-            for number, file in enumerate(torrent.files, 1)
-            if not file.padding
-        )
-        return list(islice(files, MAX_LIVE_FILES))
+
+def _with_files(live: LiveResource, task: Task, contents: Contents) -> LiveResource:
+    done = contents.completed(task, live.pieces or (task.checkpoint.pieces.hex() if task.checkpoint else ""))
+    files = [
+        LiveFile(path=file.path, length=file.length, completed=completed, selected=file.selected, number=number)
+        for number, (file, completed) in enumerate(zip(contents.files, done, strict=True), 1)
+        if not file.padding
+    ]
+    return replace(live, files=fitting(files), file_count=len(files))
 
 
 def _tracker(url: str) -> str:

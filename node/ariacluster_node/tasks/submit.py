@@ -106,32 +106,39 @@ class Submissions:
         self.check_copies: Callable[[Task], Awaitable[None]] | None = None
         """Has the copies of a task checked, see `TaskFiles.refresh`."""
 
-    async def submit(
-        self,
-        create: TaskCreate,
-        key: str | None,
-        *,
-        task_id: str = "",
-        by_owner: bool = False,
-        repeats: Task | None = None,
-        rpc: RpcRequest | None = None,
-        paths: ClientPaths | None = None,
-    ) -> str:
-        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
-        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
-        `localhost_links`. `repeats`: the task from which `create` has its secrets."""
-        spec = await self._with_document(create) or self._spec(create, repeats)
-        spec = msgspec.structs.replace(spec, rpc=rpc, client_paths=paths)
-        if paths:
-            task_validation.validate_size(spec)
+    async def submit(self, create: TaskCreate, key: str | None, *, by_owner: bool = False) -> str:
+        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. Raises
+        `Duplicate` with the id of a task that downloads the same file. `by_owner`: see `localhost_links`."""
+        spec = await self._with_document(create) or self._spec(create)
         await self._catch_up()
-        task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
+        task_id = token_hex(8) if key is None else self._id_of(key)
         submit = self._command(task_id, spec, create, key)
         await self._refresh_duplicates([submit])
         [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))
         if isinstance(outcome, Refusal):
             raise _refused(outcome)
         return task_id
+
+    async def submit_from_rpc(
+        self, create: TaskCreate, task_id: str, paths: ClientPaths | None, repeats: Task | None
+    ) -> list[str]:
+        """Submit the download of an aria2 client, and return the ids of its tasks: an uploaded Metalink has one for each file.
+        `task_id`: an unused id for the first. `repeats`: the task from which `create` has its secrets."""
+        spec = await self._with_document(create) or self._spec(create, repeats)
+        spec = msgspec.structs.replace(spec, rpc=RpcRequest(), client_paths=paths)
+        if paths:
+            task_validation.validate_size(spec)
+        specs = (
+            await self._documents.split_metalink(spec, self._credentials.decrypt(spec).options)
+            if create.metalink
+            else [spec]
+        )
+        await self._catch_up()
+        ids = [task_id, *_ids(len(specs))][: len(specs)]
+        submits = [self._command(*one, create, None) for one in zip(ids, specs, strict=True)]
+        if submits and (refusal := next(filter(None, await self._replica.propose(submits)), None)):
+            raise _refused(refusal)
+        return ids
 
     async def submit_all(
         self, creates: Sequence[TaskCreate], key: str | None, *, by_owner: bool = False

@@ -10,12 +10,13 @@ import binascii
 from collections.abc import Iterable, Mapping
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
 from ariacluster.domain.metalink import read_metalink, with_base_uri
-from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, digest_of
-from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, TaskSpec, digest_of
+from ariacluster.domain.torrent import read_torrent
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
 from ariacluster_node.cluster.peer_client import PeerClient
 from ariacluster_node.state.replica import Replica
@@ -38,6 +39,9 @@ READY_INTERVAL_S = 1.0
 
 KEEP_UNUSED_S = 3_600.0
 """Seconds to keep an unused document: its task may still be being submitted, or not have reached this node."""
+
+MAX_PARTS = 1_000
+"""A Metalink with more downloads stays one task, because each task reads the whole document."""
 
 CHUNK_SIZE = 5_000
 """Tasks checked before the event loop continues with other work: about 1 ms."""
@@ -95,10 +99,17 @@ class Documents:
             raise NotFound("failure.no_document") from None
         return await asyncio.to_thread(file_of, document.kind, data, options)
 
-    async def read_torrent(self, document: Document) -> Torrent:
-        """Parse an uploaded torrent. Raises `Unavailable` if it can't be fetched now."""
+    async def split_metalink(self, spec: TaskSpec, options: Mapping[str, str]) -> list[TaskSpec]:
+        """Return a task for each download that aria2 makes of an uploaded Metalink. `options`: those of `spec`, decrypted."""
+        assert spec.document is not None
         async with holding_thread_slot():
-            return await finish_in_thread(read_torrent, await self._data_of(document))
+            parts = await finish_in_thread(_split, spec.document, await self._data_of(spec.document), options)
+        if len(parts) > MAX_PARTS:
+            return [spec]
+        return [
+            replace(spec, document=document, options=spec.options | {file_selection.SELECT_FILE: selection})
+            for selection, document in parts.items()
+        ]
 
     async def _data_of(self, document: Document) -> bytes:
         await self.ensure_local(document.digest)
@@ -264,6 +275,23 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
         info_hash=info_hash,
         has_secrets=has_passkey or any(redact_url(url) != url for url in links),
     )
+
+
+def _split(document: Document, data: bytes, options: Mapping[str, str]) -> dict[str, Document]:
+    """Return the selected downloads of a Metalink by their `select-file`. Files of the same torrent are one download."""
+    filters = {(name, options[name]) for name in file_selection.METALINK_FILTERS if options.get(name)}
+    files = [file for file in read_metalink(with_base_uri(data, options)).files if filters <= file.filters]
+    groups: dict[str | int, list[int]] = {}
+    for number in sorted(file_selection.selected_numbers(options, len(files))):
+        groups.setdefault(next(iter(files[number - 1].documents), number), []).append(number)
+    return {
+        file_selection.format_ranges(numbers): replace(
+            document,
+            name=_display_name(files[number - 1].name for number in numbers)[:MAX_NAME_CHARS],
+            size=min(sum(files[number - 1].size for number in numbers), document.size),
+        )
+        for numbers in groups.values()
+    }
 
 
 def _display_name(names: Iterable[str]) -> str:

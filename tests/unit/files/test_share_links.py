@@ -26,7 +26,7 @@ async def site() -> FakeSite:
 
 async def test_link_works_on_every_node_until_it_expires(site: FakeSite) -> None:
     here, there = site.nodes.values()
-    token, end = here.share_links.create(here.task(A), 2, 60)
+    token, end = await here.share_links.create(here.task(A), 2, 60)
     assert end == (site.clock.now() // 1000 + 60) * 1000
     assert there.share_links.resolve(token) == (there.task(A), 2)
     site.clock.advance(61)
@@ -36,13 +36,13 @@ async def test_link_works_on_every_node_until_it_expires(site: FakeSite) -> None
 
 async def test_revoking_ends_all_links_of_one_task(site: FakeSite) -> None:
     node = site.nodes["m"]
-    tokens = [node.share_links.create(node.task(task), 0, 3600)[0] for task in (A, A, B)]
+    tokens = [(await node.share_links.create(node.task(task), 0, 3600))[0] for task in (A, A, B)]
     await node.share_links.revoke(node.task(A))
     for token in tokens[:2]:
         with pytest.raises(NotFound, match="revoked"):
             node.share_links.resolve(token)
     assert node.share_links.resolve(tokens[2]).task.id == B
-    fresh, _ = node.share_links.create(node.task(A), 0, 3600)
+    fresh, _ = await node.share_links.create(node.task(A), 0, 3600)
     assert node.share_links.resolve(fresh).task.id == A
     await site.commit(Remove(B))
     with pytest.raises(NotFound):
@@ -51,7 +51,7 @@ async def test_revoking_ends_all_links_of_one_task(site: FakeSite) -> None:
 
 async def test_forged_links_are_refused(site: FakeSite) -> None:
     node = site.nodes["m"]
-    token, _ = node.share_links.create(node.task(A), 1, 60)
+    token, _ = await node.share_links.create(node.task(A), 1, 60)
     data = urlsafe_b64decode(token + "=")
     for position in range(len(data)):
         forged = bytearray(data)
@@ -69,7 +69,7 @@ async def test_forged_links_are_refused(site: FakeSite) -> None:
 async def test_only_existing_files_are_shared(site: FakeSite) -> None:
     node = site.nodes["m"]
     with pytest.raises(NotFound, match="It has 2"):
-        node.share_links.create(node.task(A), 3, 60)
+        await node.share_links.create(node.task(A), 3, 60)
     await site.commit(Submit("c" * 16, SPEC))
     with pytest.raises(Conflict, match="not completed"):
-        node.share_links.create(node.task("c" * 16), 0, 60)
+        await node.share_links.create(node.task("c" * 16), 0, 60)

@@ -1,0 +1,158 @@
+"""All files of a task, in every state. The replicated state has only the first ones, and none before the download has ended."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import accumulate
+from typing import NamedTuple
+
+from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.file_selection import selected_numbers
+from ariacluster.domain.task import FileEntry, Task
+from ariacluster.domain.torrent import Torrent, read_torrent
+from ariacluster_node.aria2.document_file import file_of
+from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.system.concurrency import finish_in_thread, holding_thread_slot
+from ariacluster_node.tasks.uploads import Documents
+
+FETCH_TIMEOUT_S = 2.0
+"""Time for which one request waits for the documents and file lists of other nodes."""
+
+MAX_CACHED_BYTES = 100_000_000
+"""Enough for more files than fit into a response, so that a client that polls a long list finds it cached."""
+
+_ITEM_BYTES = 250
+"""Memory of a file or tracker besides its text."""
+
+
+class ContentFile(NamedTuple):
+    """`path`: relative to the download folder. `length` in bytes. A `padding` file (BEP 47) is never selected."""
+
+    path: str
+    length: int
+    selected: bool = True
+    padding: bool = False
+
+
+class Contents(NamedTuple):
+    """`files`: in the order of their numbers in `select-file`. `torrent`: the rest of the document, without files."""
+
+    files: Sequence[ContentFile]
+    torrent: Torrent | None = None
+    memory_bytes: int = 0
+
+    def completed(self, task: Task, pieces: str) -> Iterator[int]:
+        """Yield the downloaded bytes of each file. `pieces`: aria2's bitfield in hex."""
+        if task.result or self.torrent is None:
+            yield from (file.length if file.selected else 0 for file in self.files)
+            return
+        size, bits = self.torrent.piece_length, ""
+        with suppress(ValueError):
+            bits = f"{int(pieces, 16):0{4 * len(pieces)}b}"
+        for file, end in zip(self.files, accumulate(file.length for file in self.files), strict=True):
+            (first, before), (last, inside) = divmod(end - file.length, size), divmod(end, size)
+            whole = size * bits.count("1", first, last)
+            yield whole - before * bits.startswith("1", first) + inside * bits.startswith("1", last)
+
+
+def has_more_files(task: Task) -> bool:
+    """Return whether `TaskContents` knows more about the task's files than its result."""
+    return task.torrent is not None or _is_cut_off(task)
+
+
+def _is_cut_off(task: Task) -> bool:
+    return task.result is not None and len(task.result.files) < task.result.file_count
+
+
+class TaskContents:
+    """Lists the files of tasks from their torrents, with the paths that they have in the best copy."""
+
+    def __init__(self, documents: Documents, task_files: TaskFiles) -> None:
+        self._documents = documents
+        self._task_files = task_files
+        self._cache: OrderedDict[str, tuple[object, Contents]] = OrderedDict()
+        self._cached_bytes = 0
+
+    async def read(self, task: Task, deadline: float | None = None) -> Contents | None:
+        """Return the contents of a task that `has_more_files`; None if the node that knows them doesn't answer until
+        `deadline` (loop time, s)."""
+        version = task.torrent, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
+        if (cached := self._cache.get(task.id)) and cached[0] == version:
+            self._cache.move_to_end(task.id)
+            return cached[1]
+        try:
+            contents = await self._load(task, deadline or asyncio.get_running_loop().time() + FETCH_TIMEOUT_S)
+        except (AriaClusterError, TimeoutError):
+            return None
+        if outdated := self._cache.pop(task.id, None):
+            self._cached_bytes -= outdated[1].memory_bytes
+        self._cache[task.id] = version, contents
+        self._cached_bytes += contents.memory_bytes
+        while self._cached_bytes > MAX_CACHED_BYTES:
+            self._cached_bytes -= self._cache.popitem(last=False)[1][1].memory_bytes
+        return contents
+
+    async def _load(self, task: Task, deadline: float) -> Contents:
+        wanted, published = Contents(()), task.files_in()
+        if document := task.torrent:
+            async with asyncio.timeout_at(deadline):
+                await self._documents.ensure_local(document.digest)
+            async with holding_thread_slot():  # first, or each waiting request would have the document in memory
+                wanted = await finish_in_thread(_from_torrent, task, await self._documents.read(document.digest))
+        if _is_cut_off(task) and not (published := await finish_in_thread(_derive_paths, task, wanted.files)):
+            async with asyncio.timeout_at(deadline):
+                published = await self._task_files.published(task)
+        return await finish_in_thread(_as_published, task, wanted, published)
+
+
+def _from_torrent(task: Task, data: bytes) -> Contents:
+    """Return the contents with the paths that the task asks for."""
+    torrent, named = read_torrent(data), file_of("torrent", data, task.spec.options).files
+    selected, folder = selected_numbers(task.spec.options, len(named)), f"{task.spec.dir}/" if task.spec.dir else ""
+    files = [
+        ContentFile(folder + named[number - 1].name, file.length, number in selected and not file.padding, file.padding)
+        for number, file in enumerate(torrent.files, 1)
+    ]
+    return Contents(files, torrent._replace(files=(), web_seeds=(), size=sum(file.length for file in files)))
+
+
+def _in_published_order(files: Sequence[ContentFile]) -> list[ContentFile]:
+    return sorted((file for file in files if file.selected), key=lambda file: file.path.split("/"))
+
+
+def _derive_paths(task: Task, files: Sequence[ContentFile]) -> tuple[FileEntry, ...]:
+    """Return all published files if they were moved as one folder, with names that every disk keeps; else nothing."""
+    ordered = _in_published_order(files)
+    paths = [file.path for file in ordered]
+    is_moved_whole = "index-out" not in task.spec.options and task.spec.options.get("allow-overwrite") != "true"
+    if not (is_moved_whole and task.files_in() and portable_paths(paths) == paths):
+        return ()
+    top = _top_of(task, task.files_in()[0].path)
+    return tuple(FileEntry(top + file.path.removeprefix(_top_of(task, file.path)), file.length) for file in ordered)
+
+
+def _top_of(task: Task, path: str) -> str:
+    """Return the path up to its first name in the task's `dir`."""
+    return "/".join(path.split("/")[: task.spec.dir.count("/") + 2 if task.spec.dir else 1])
+
+
+def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) -> Contents:
+    files, ordered = wanted.files, _in_published_order(wanted.files)
+    # With `bt-save-metadata`, the .torrent follows the content.
+    if ordered and [file.length for file in ordered] == [file.length for file in published[: len(ordered)]]:
+        paths = {old.path: new.path for old, new in zip(ordered, published, strict=False)}
+        # The files that are not selected follow their folder, because clients import the common path of all files.
+        tops = {_top_of(task, old): _top_of(task, new) for old, new in paths.items()}
+
+        def moved(path: str) -> str:
+            top = _top_of(task, path)
+            return paths.get(path) or tops.get(top, top) + path.removeprefix(top)
+
+        files = [file._replace(path=moved(file.path)) for file in files]
+    elif published:
+        files = [ContentFile(file.path, file.length) for file in published]
+    trackers = (url for tier in wanted.torrent.trackers for url in tier) if wanted.torrent else ()
+    texts = (*(file.path for file in files), *trackers)
+    return Contents(files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES)
