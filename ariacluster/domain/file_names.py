@@ -102,7 +102,7 @@ def is_printable(text: str) -> bool:
 def output_path(text: str, field: str) -> str:
     """Clean up a path in aria2's `out` or `index-out`; empty if nothing remains. As in aria2, it is relative to the task's
     folder even if it starts with a slash. Raises `InvalidInput` if it leads out of that folder."""
-    path = "".join(sign if is_printable(sign) else "_" for sign in text[:MAX_PATH_BYTES]).replace("\\", "/")
+    path = "".join(sign if is_printable(sign) else "_" for sign in text).replace("\\", "/")
     if (path := posixpath.normpath(path.lstrip("/"))) == ".":
         return ""
     names = path.split("/")

@@ -92,5 +92,7 @@ def _join(folder: str, path: str) -> str:
 
 def _parts(path: str) -> list[str]:
     """Return the names in a path without `.` and `..`, as far as possible. An absolute one starts with "" or its drive."""
-    first, *rest = posixpath.normpath(path.replace("\\", "/")).split("/")
-    return [] if first == "." else [first, *filter(None, rest)]
+    if is_absolute(path := path.replace("\\", "/")):
+        drive, _, rest = path.partition("/")
+        return [drive, *filter(None, posixpath.normpath(f"/{rest}").split("/"))]
+    return posixpath.normpath(path).split("/")

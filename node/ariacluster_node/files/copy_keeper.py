@@ -473,7 +473,7 @@ class CopyKeeper:
         """Forget the files of removed tasks, and delete those with a tombstone. Files of unknown tasks stay as they are:
         another cluster may share the folder. `max_bytes`: of one task that are read here."""
         heads = await self._files.from_manifests(lambda manifests: manifests.heads_of(*task_ids))
-        incoming, done = set(await self._files.incoming_tasks()), {}
+        incoming, done, staying = set(await self._files.incoming_tasks()), {}, set()
         for task_id in task_ids:
             manifests = [head for head in heads if head.task == task_id]
             with_data = task_id in self._tombstones or self._replica.state.removed_ids.get(task_id)
@@ -491,6 +491,8 @@ class CopyKeeper:
                         await self.work.delete(task_id, manifest.id)
                 elif arrivals := self._fresh_arrivals(task_id):
                     await self.work.drop_removed(self._arrivals[task_id][0], arrivals)
+                else:
+                    staying.add(task_id)
                 done[task_id] = [] if with_data is None else [manifest.id for manifest in manifests]
             except Exception as error:
                 self._pause(task_id, error)
@@ -501,7 +503,7 @@ class CopyKeeper:
                 if is_new:
                     await self.work.record(Kind.TASK_ERROR, self.undeleted[task_id])
         await self._files.from_manifests(
-            lambda manifests: manifests.forget(one for ids in done.values() for one in ids)
+            lambda manifests: manifests.forget((one for ids in done.values() for one in ids), retire=staying)
         )
         self._tombstones -= done.keys()
         for task_id in done:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
+from ariacluster.domain.name_conflicts import naming_of
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
@@ -181,7 +182,10 @@ class CopyWork:
         task = await self._still_wanted(task, fetched, is_new=manifest is None)
         assert task.result is not None
         self._unpublished[task.id] = fetched
-        new = Manifest(id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir)
+        naming = naming_of(task, is_destination=copy.job is CopyJob.DELIVERY)
+        new = Manifest(
+            id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir, naming=naming
+        )
         manifest = await self._files.add(manifest or new, fetched.listing, numbers, incoming)
         del self._unpublished[task.id]
         log.info("copy arrived", task=task.id)

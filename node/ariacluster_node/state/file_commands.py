@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import (
     FINAL,
@@ -221,6 +222,9 @@ def _report_copy(state: ClusterState, task: Task, command: ReportCopy, at: int) 
     if task.result is None and command.state is not CopyState.WANTED:
         return _OUTDATED
     before = known or Copy(folder=command.folder, state=CopyState.WANTED)
+    is_refused = command.error.startswith(NAME_TAKEN) and task.state is TaskState.DELIVERING
+    if is_refused and target_folders(task, folders_of(state.members)) == [command.folder]:
+        return _fail_delivery(state, task, FILE_EXISTS, command.error, at, is_final=True)
     copy = replace(before, state=command.state, paths=command.paths, damage=command.damage, error=command.error)
     if command.verified or command.state is CopyState.WANTED:
         copy = replace(copy, verify=False)
@@ -272,12 +276,15 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
 def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
     if not has_nothing_to_deliver(task, folders_of(state.members)):
         return _OUTDATED
+    # A target that has had the files once must not get them again.
+    return _fail_delivery(state, task, 0, "failure.undelivered", at, is_final=any(one.delivered for one in task.copies))
+
+
+def _fail_delivery(state: ClusterState, task: Task, code: int, reason: str, at: int, *, is_final: bool) -> Outcome:
     # An attempt that had already failed when it reported its files must not count twice.
     earlier_failures = min(task.failed_attempts, task.attempt - 1)
     running = replace(without_files(state, task), state=TaskState.DOWNLOADING, failed_attempts=earlier_failures)
-    # A target that has had the files once must not get them again.
-    is_final = any(copy.delivered for copy in task.copies)
-    failure = Fail(task.id, task.attempt, FailureKind.NODE, 0, "failure.undelivered", 0, permanent=is_final)
+    failure = Fail(task.id, task.attempt, FailureKind.NODE, code, reason, 0, permanent=is_final)
     return failure_commands.fail(state, running, failure, at)
 
 

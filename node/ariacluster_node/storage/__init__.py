@@ -3,8 +3,8 @@
 Entry point: `staging.py`, which implements `interface.py` for downloads; `stored_files.py` for finished files.
 
 Invariants:
-- A finished file is renamed into place, never over an existing one. Its manifest is written first, so that a crash in
-  between doesn't cause a second download.
+- A finished file is renamed into place. Its manifest is written first, so that a crash in between doesn't cause a second
+  download. It replaces a file only on request, and only an intact one that a manifest lists.
 - A path belongs to the file that was published there last.
 - One check decides whether a finished file is intact. Any other is the user's: it is not sent, overwritten or deleted.
 - A missing marker means that a disk is away, never that its files were deleted.

@@ -141,6 +141,10 @@ class FinishedDownloads:
         self._mark_complete(request, files)
         return True
 
+    def names_of(self, request: PublishRequest) -> list[str]:
+        """Return the paths that the files are to get below their `dir`."""
+        return _names_of(request, self._files_of(request))
+
     async def copy_to_disk(self, request: PublishRequest) -> None:
         """Copy the files to the disk of their `dir`, if that is another one or can't link a seed. Raises `Unavailable`."""
         task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
@@ -203,9 +207,7 @@ class FinishedDownloads:
             digests = [file.digests for file in copied[1].files]
         elif sum(sizes) <= BLOCK_BYTES:  # this takes less time than the fsync
             digests = [_digest_of(data / file.path, size) for file, size in zip(staged, sizes, strict=True)]
-        names, checksum = [file.name for file in staged], (request.checksum or "") if len(staged) == 1 else ""
-        if request.name and len(names) == 1 and "/" not in names[0]:
-            names = [request.name]
+        names, checksum = _names_of(request, staged), (request.checksum or "") if len(staged) == 1 else ""
         files = (
             ManifestFile(name=name, size=size, modified=0, digests=hashed, checksum=checksum)
             for name, size, hashed in zip(names, sizes, digests, strict=True)
@@ -219,6 +221,7 @@ class FinishedDownloads:
             downloader=self._folder.staging.name,
             content=request.content_hash,
             files_hash=request.files_hash,
+            naming=request.naming,
         )
         return manifest, staged
 
@@ -307,6 +310,11 @@ def _has_hard_links(folder: Path) -> bool:
     except OSError:
         return False
     return True
+
+
+def _names_of(request: PublishRequest, files: Sequence[StagedFile]) -> list[str]:
+    names = [file.name for file in files]
+    return [request.name] if request.name and len(names) == 1 and "/" not in names[0] else names
 
 
 def _digest_of(path: Path, size: int) -> bytes:

@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import Unavailable
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
 
 BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
@@ -135,6 +136,7 @@ class PublishRequest(NamedTuple):
     files: tuple[StagedFile, ...] = ()
     checksum: str | None = None
     files_hash: int = 0
+    naming: Naming = Naming()
 
 
 class DownloadStorage(Protocol):
@@ -172,11 +174,11 @@ class DownloadStorage(Protocol):
 
     async def sync(self, request: PublishRequest) -> None:
         """Prepare to publish: record that the download is complete, sync it to the disk, and copy it to the disk of its
-        `dir` if that is another one. May take long, and blocks nothing else. Optional before `publish_all`. Unknown id:
-        no-op."""
+        `dir` if that is another one. May take long, and blocks nothing else. Optional before `publish_all`, unless that
+        overwrites: it also checks the files that are in the way. Unknown id: no-op."""
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
-        """Move the files of each task to its `dir` in the download folder. Never overwrites a file. Safe to repeat after a
+        """Move the files of each task to its `dir` in the download folder. See `Naming` for conflicts. Safe to repeat after a
         crash. Many tasks in one call need fewer disk syncs.
 
         Returns for each the receipt, or `Unavailable` if the disk failed; complete files stay and can be published later.

@@ -10,15 +10,16 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import structlog
 from msgspec.structs import replace
 
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster.domain.task import Result
 from ariacluster_node.storage.download_folder import DownloadFolder
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES
@@ -32,6 +33,12 @@ _READ_BYTES = 1 << 20
 
 MIN_JOURNAL_BYTES = 1 << 20
 """A journal is rewritten when its obsolete lines take this much more than twice the space of the others."""
+
+_RETIRED = "-retired"
+"""Ends the id of a manifest that has outlived its task. It only proves that the cluster has published its files."""
+
+MAX_RETIRED_BYTES = 8 << 20
+"""A node keeps this much of the latest ones: about 20,000 small downloads, or the digests of 800 GB."""
 
 _SCHEMA = """
 PRAGMA journal_mode = WAL;
@@ -74,12 +81,14 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
 
 class Move(msgspec.Struct, frozen=True, omit_defaults=True):
     """A rename that publishes one file, or a folder that is put together in `tree`. `staged`: its files by number. `wanted`:
-    the target before it got a number. All paths are below the download folder."""
+    the target before it got a number. All paths are below the download folder. `replaces`: the fingerprint of
+    the file at the target, if that is to be overwritten."""
 
     target: str
     staged: dict[int, str]
     wanted: str
     tree: str = ""
+    replaces: str = ""
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -102,6 +111,15 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     stamp: int = 0
     ignores_case: bool = False
     former_id: str = ""
+    naming: Naming = Naming()
+
+
+class Owner(NamedTuple):
+    """The file that was published at a path last. `head`: its manifest without the files."""
+
+    head: Manifest
+    number: int
+    file: ManifestFile
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -186,6 +204,16 @@ class Manifests:
             n: replace(_decode_file(data), claim=0) if is_taken else _decode_file(data) for n, data, is_taken in rows
         }
 
+    def owner_of(self, path: str) -> Owner | None:
+        rows = self._query(
+            "SELECT m.data, number, f.data FROM files f JOIN manifests m USING (id) "
+            "WHERE path IN (?, ?) AND claim ORDER BY claim DESC",
+            path,
+            path.lower(),
+        )
+        owners = (Owner(_decode_head(head), number, _decode_file(file)) for head, number, file in rows)
+        return next((owner for owner in owners if owner.file.path == path or owner.head.ignores_case), None)
+
     def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
         """Change fields of a file in the index only, unless it is no longer as it was `seen`."""
         query = "UPDATE files SET data = ? WHERE id = ? AND number = ? AND data = ?"
@@ -230,8 +258,9 @@ class Manifests:
                 self.save([replace(new, downloader="")])
                 self.forget([old.id])
 
-    def forget(self, manifest_ids: Iterable[str]) -> None:
-        """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there."""
+    def forget(self, manifest_ids: Iterable[str], retire: Container[str] = ()) -> None:
+        """Remove manifests. Their paths don't go back to earlier owners, because the files may stay there.
+        `retire`: the tasks whose files do stay, so that a later download may overwrite them."""
         query = (
             "SELECT o.id, o.number FROM files f JOIN files o ON o.path = f.path AND o.claim BETWEEN 1 AND f.claim - 1 "
             "WHERE f.id = ?"
@@ -243,7 +272,17 @@ class Manifests:
                 for other, number in () if manifest.moves else self._query(query, manifest.id):
                     earlier.setdefault(other, set()).add(number)
             changed = [without_claims(self._load(other), numbers) for other, numbers in earlier.items()]
-            self.save([*changed, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
+            retired = [self._retired(one) for one in forgotten if one.task in retire and not one.moves]
+            self.save([*changed, *retired, *(Manifest(id=manifest.id, task="") for manifest in forgotten)])
+
+    def _retired(self, manifest: Manifest) -> Manifest:
+        return Manifest(
+            id=manifest.id + _RETIRED,
+            task="",
+            files=tuple(file for file in self.files_of(manifest.id).values() if file.claim),
+            ignores_case=manifest.ignores_case,
+            naming=manifest.naming,
+        )
 
     def close(self) -> None:
         with self._lock:
@@ -322,7 +361,7 @@ class Manifests:
         assert self._connection is not None
         for manifest, length in (one for one in latest.values() if one[0].stamp > known.get(one[0].id, -1)):
             self._stamp = max(self._stamp, manifest.stamp)
-            is_hashed = bool(manifest.moves) or all(file.is_hashed for file in manifest.files)
+            is_hashed = bool(manifest.moves) or not manifest.task or all(file.is_hashed for file in manifest.files)
             values = manifest.task, manifest.stamp, writer, length, is_hashed, _encode(replace(manifest, files=()))
             self._connection.execute("REPLACE INTO manifests VALUES (?, ?, ?, ?, ?, ?, ?)", (manifest.id, *values))
             if manifest.id in known:
@@ -353,8 +392,13 @@ class Manifests:
         """Rewrite this node's journal of `size` bytes, if most of it is obsolete."""
         # A forgotten manifest would come back from another node's journal, or stay in its index.
         others = self._query("SELECT 1 FROM journals WHERE name NOT GLOB ?", f"{self._node}.*")
-        query = "SELECT id, bytes FROM manifests WHERE writer = ? AND (task != '' OR ?)"
-        live = dict(self._query(query, self._node, bool(others) or self._folder.has_other_nodes()))
+        is_shared, live, room = bool(others) or self._folder.has_other_nodes(), {}, MAX_RETIRED_BYTES
+        query = "SELECT id, task, bytes FROM manifests WHERE writer = ? ORDER BY stamp DESC"
+        for manifest_id, task, length in self._query(query, self._node):
+            if is_retired := manifest_id.endswith(_RETIRED):
+                room -= length
+            if room >= 0 if is_retired else task or is_shared:
+                live[manifest_id] = length
         self._max_bytes = 3 * sum(live.values()) + MIN_JOURNAL_BYTES
         if size <= self._max_bytes:
             return
@@ -363,6 +407,9 @@ class Manifests:
         for (old,) in self._query("SELECT name FROM journals WHERE name GLOB ?", f"{self._node}.*"):
             (self._journals / old).unlink(missing_ok=True)
         # Those that still count are read again from the new journal.
+        self._query(
+            "DELETE FROM files WHERE id IN (SELECT id FROM manifests WHERE task = '' AND writer = ?)", self._node
+        )
         self._query("DELETE FROM manifests WHERE task = '' AND writer = ?", self._node)
         self._read_journals()
 
@@ -372,6 +419,6 @@ def _as_json(ids: Iterable[str]) -> str:
 
 
 def without_claims(manifest: Manifest, numbers: set[int]) -> Manifest:
-    """Return the manifest with these files as missing."""
+    """Return the manifest with these files as missing. A retired one drops them, so that a path's history stays short."""
     files = (replace(file, claim=0) if number in numbers else file for number, file in enumerate(manifest.files, 1))
-    return replace(manifest, files=tuple(files))
+    return replace(manifest, files=tuple(file for file in files if file.claim or manifest.task))

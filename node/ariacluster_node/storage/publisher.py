@@ -1,7 +1,7 @@
 """Publish staged files: choose their paths, write their manifests, then rename them. Blocking.
 
 The manifest lists all renames and is synced before the first one, so the remaining work is known after a power cut. A folder
-is put together beside the staged files, and appears with all of them at once.
+is put together beside the staged files, and appears with all of them at once, unless they join an existing one.
 """
 
 import errno
@@ -18,9 +18,18 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
+from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests, Move, without_claims
-from ariacluster_node.storage.safe_paths import fingerprint_of, missing_folders, parts_of, remove, set_owner, sync_path
+from ariacluster_node.storage.safe_paths import (
+    fingerprint_of,
+    is_unchanged,
+    missing_folders,
+    parts_of,
+    remove,
+    set_owner,
+    sync_path,
+)
 
 T = TypeVar("T")
 
@@ -54,16 +63,26 @@ class Publisher:
         """By the target of a rename: the rest of each file's path."""
         if any(file.path for file in files):
             units = {files[number - 1].path: {number: ""} for number in staged}
+            manifest = replace(manifest, naming=Naming(added_at=manifest.naming.added_at))  # a repair displaces nothing
         else:
             if dir and not (self._root / dir).is_dir():
                 [dir] = local_paths([dir], scratch)
             for number, path in enumerate(local_paths([file.name for file in files], scratch), 1):
                 top, slash, below = path.partition("/")
                 units.setdefault(f"{dir}/{top}" if dir else top, {})[number] = slash + below
+        for top in list(units) if manifest.naming.merges else ():
+            single = {top + rest: {number: ""} for number, rest in units[top].items()}
+            # A single file needs no tree to appear at once, and another node may be creating its folder right now.
+            joins = len(single) == 1 or top in reserved or os.path.lexists(self._root / top)
+            if joins and all(self._is_available(path, manifest, reserved) for path in single):
+                del units[top]
+                units |= single
         moves = []
         for wanted, rests in units.items():
-            target = self._free_path(wanted, reserved)
             tree = scratch / f"tree-{min(rests)}" if any(rests.values()) else None
+            replaces = "" if tree or wanted in reserved else self._replaceable(wanted, manifest)
+            target = wanted if replaces else self._free_path(wanted, reserved, manifest.naming)
+            reserved.add(target)
             if tree:
                 remove(tree)
             for number, rest in rests.items():
@@ -74,7 +93,7 @@ class Publisher:
                     files[number - 1], modified=status.st_mtime_ns, path=target + rest, claim=claim, fingerprint=""
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
-            moves.append(Move(target, sources, wanted, self._relative(tree) if tree else ""))
+            moves.append(Move(target, sources, wanted, self._relative(tree) if tree else "", replaces))
         return replace(
             manifest,
             dir=dir,
@@ -141,13 +160,14 @@ class Publisher:
                 source = self._assemble(move, {number: files[number - 1].path for number in move.staged})
                 if permissions:
                     permissions.apply(source)
-                while not _move(source, self._root / moves[index].target, reserved=is_retry):
+                has_replaced = bool(move.replaces) and self._overwrite(source, move)
+                while not has_replaced and not _move(source, self._root / moves[index].target, reserved=is_retry):
                     is_retry, taken = False, moves[index].target
-                    target = self._free_path(move.wanted, set())
+                    target = self._free_path(move.wanted, set(), manifest.naming)
                     for number in move.staged:
                         path = _checked(target + files[number - 1].path[len(taken) :])
                         files[number - 1] = replace(files[number - 1], path=path, claim=self._manifests.next_stamp())
-                    moves[index] = replace(move, target=target)
+                    moves[index] = replace(move, target=target, replaces="")
                     self._manifests.save([replace(manifest, files=tuple(files), moves=tuple(moves))])
                 claim = self._manifests.next_stamp()  # another file may have come and gone since the plan
                 for number in move.staged:
@@ -159,6 +179,40 @@ class Publisher:
                 self._roll_back(replace(manifest, files=tuple(files), moves=tuple(moves)))
             raise
         return replace(manifest, files=tuple(files), moves=())
+
+    def _is_available(self, path: str, manifest: Manifest, reserved: set[str]) -> bool:
+        """Return whether a file of the manifest can get exactly this path."""
+        try:
+            missing_folders(self._root, path.rpartition("/")[0])
+        except Unavailable:
+            return False
+        return path not in reserved and (
+            not os.path.lexists(self._root / path) or bool(self._replaceable(path, manifest))
+        )
+
+    def _replaceable(self, path: str, manifest: Manifest) -> str:
+        """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
+        check has found it, see `StoredFiles.check_in_the_way`."""
+        if not manifest.naming.overwrites or (owner := self._manifests.owner_of(path)) is None:
+            return ""
+        head, _, file = owner
+        is_late = not manifest.downloader and head.naming.added_at > manifest.naming.added_at
+        # Another attempt of the same task may be the one that has completed it.
+        if is_late or head.task == manifest.task or file.is_doubted:
+            return ""
+        with suppress(FileNotFoundError, NotADirectoryError):
+            status = os.lstat(self._root / path)
+            if fingerprint_of(status) == file.fingerprint and is_unchanged(status, file.size, file.modified):
+                return file.fingerprint
+        return ""
+
+    def _overwrite(self, source: Path, move: Move) -> bool:
+        """Replace the target, unless it has changed since the plan, which may be from before a crash."""
+        with suppress(FileNotFoundError):
+            if fingerprint_of(os.lstat(self._root / move.target)) == move.replaces:
+                os.replace(source, self._root / move.target)
+                return True
+        return False
 
     def _placed(self, file: ManifestFile, claim: int) -> ManifestFile:
         """Return the file with the fingerprint that its rename has just given it."""
@@ -212,12 +266,13 @@ class Publisher:
     def _relative(self, path: Path) -> str:
         return os.fspath(path)[len(os.path.join(self._root, "")) :]
 
-    def _free_path(self, wanted: str, reserved: set[str]) -> str:
+    def _free_path(self, wanted: str, reserved: set[str], naming: Naming) -> str:
         folder, slash, name = wanted.rpartition("/")
         names = itertools.chain((name,), (numbered(name, number) for number in itertools.count(1)))
         paths = (folder + slash + one for one in names if one != STAGING)
         path = next(one for one in paths if one not in reserved and not os.path.lexists(self._root / one))
-        reserved.add(path)
+        if path != wanted and not naming.renames:
+            raise Unavailable(NAME_TAKEN, path=wanted)
         return path
 
 

@@ -117,8 +117,15 @@ class LocalDownloadStorage:
         await in_thread("storage.cannot_write", arrange)
 
     async def sync(self, request: PublishRequest) -> None:
-        if await in_thread("storage.cannot_write", self._finished.sync, request) and (request.dir or request.seeding):
+        if await self._sync(request) and request.naming.overwrites:
+            names = await in_thread("storage.cannot_read", self._finished.names_of, request)
+            await self.files.check_in_the_way(request.dir, names)
+
+    async def _sync(self, request: PublishRequest) -> bool:
+        has_files = await in_thread("storage.cannot_write", self._finished.sync, request)
+        if has_files and (request.dir or request.seeding):
             await self._finished.copy_to_disk(request)
+        return has_files
 
     async def publish_all(self, requests: Sequence[PublishRequest]) -> list[Receipt | Unavailable]:
         results: dict[str, Receipt | Unavailable] = {}
@@ -126,7 +133,7 @@ class LocalDownloadStorage:
         places = await asyncio.to_thread(self._places_of, dirs) if dirs else {}
         for request in (request for request in requests if places.get(request.dir)):
             try:
-                await self.sync(request)
+                await self._sync(request)
             except AriaClusterError as error:
                 results[request.task_id] = Unavailable(error.message)
         ready = [request for request in requests if request.task_id not in results]

@@ -13,7 +13,7 @@ import errno
 import hashlib
 import os
 import time
-from collections.abc import Awaitable, Callable, Container, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from enum import Enum
 from math import inf
@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
+from ariacluster.domain.file_names import portable_paths
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Listing
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
@@ -194,6 +195,22 @@ class StoredFiles:
                 faults[number] = fault
         was_read = unsure or depth is Depth.FULL
         return Findings(await _read(self._manifests.files_of, manifest_id) if was_read else files, faults, [])
+
+    async def check_in_the_way(self, dir: str, names: Sequence[str]) -> None:
+        """Check the files that others with these names in `dir` would overwrite. The publisher goes by their fingerprints,
+        which a hard link or `chmod` has changed, and which prove nothing on FAT."""
+
+        def find_unsure() -> list[tuple[str, int]]:
+            paths, unsure = [f"{dir}/{name}" if dir else name for name in names], []
+            for head, number, entry in filter(None, map(self._manifests.owner_of, {*paths, *portable_paths(paths)})):
+                with suppress(NotFound, Conflict), closing(self._open(entry)) as file:
+                    if not file.is_trusted:
+                        unsure.append((head.id, number))
+            return unsure
+
+        for manifest_id, number in await _read(find_unsure):
+            with suppress(NotFound, Conflict, NotReady):
+                await self._compare(manifest_id, number)
 
     async def open(self, manifest_id: str, number: int) -> StoredFile:
         """Open a file that is intact as far as it is read. The caller closes it."""
@@ -474,6 +491,8 @@ class StoredFiles:
             arrived = replace(known, files=tuple(files), downloader="")
             return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
 
+        if numbers is None and manifest.naming.overwrites:
+            await self.check_in_the_way(manifest.dir, [file.path for file in listing.files])
         return await in_thread("storage.cannot_publish", publish)
 
     async def incoming_tasks(self) -> list[str]:

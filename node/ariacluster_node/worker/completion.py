@@ -11,12 +11,14 @@ import structlog
 
 from ariacluster.domain.aria2_options import KEEP_PAGE, keeping_page
 from ariacluster.domain.errors import AriaClusterError, Unavailable
+from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
 from ariacluster.domain.task import Task, TaskState
 from ariacluster.domain.task_validation import is_one_file
 from ariacluster.messages import to_text
 from ariacluster_node.state.commands import Command, Start
 from ariacluster_node.state.file_commands import files_hash
+from ariacluster_node.state.file_locations import folders_of, target_folders
 from ariacluster_node.state.retry import IO_ERROR
 from ariacluster_node.state.task_errors import attempt_failed
 from ariacluster_node.storage.interface import PublishRequest, StagingFolder
@@ -115,6 +117,8 @@ class Completion:
     def _request(self, task: Task, content: int) -> PublishRequest:
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
+        if task.spec.rpc is not None and task.linked_document:
+            name = ""  # for aria2, `out` names the torrent or Metalink behind a link, not its content
         return PublishRequest(
             task.id,
             task.attempt,
@@ -125,7 +129,14 @@ class Completion:
             files,
             task.spec.checksum,
             files_hash(task.spec),
+            self._naming(task),
         )
+
+    def _naming(self, task: Task) -> Naming:
+        members = self._replica.state.members
+        me = members.get(self._replica.node_id)
+        stays = not task.spec.deliver_to or (me is not None and me.folder in target_folders(task, folders_of(members)))
+        return naming_of(task, is_destination=stays, is_passing=not stays)
 
     def _seeds(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
@@ -150,12 +161,9 @@ class Completion:
 
     def _is_ready(self, task: Task) -> bool:
         download = self._aria2.downloads.get(task.id)
-        if (
-            download is not None
-            and download.total <= SMALL_FILE_BYTES
-            and is_one_file(task.spec)
-            and not self._seeds(task)
-        ):
+        is_small = download is not None and download.total <= SMALL_FILE_BYTES and is_one_file(task.spec)
+        # A seed may have to be copied, and a file that is overwritten may have to be read.
+        if is_small and not (self._seeds(task) or self._naming(task).overwrites):
             return True
         if task.id in self._staging.entries:  # publish it even if the attempt ends meanwhile
             self._staging.entries[task.id] = StagingFolder(None, content_hash=content_hash(task.spec))
@@ -170,6 +178,8 @@ class Completion:
         log.warning("not published", task=task.id, reason=to_text(reason), again_in=pause)
         if not self._replica.is_assigned_here(task):
             return []
+        if reason.startswith(NAME_TAKEN):
+            return [attempt_failed(task, FILE_EXISTS, reason, permanent=True)]
         return _keeping_data(task, attempt_failed(task, IO_ERROR, reason))
 
     async def report(self, actions: Sequence[ReportCompleted]) -> list[Outcome]:

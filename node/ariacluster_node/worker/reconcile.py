@@ -12,6 +12,7 @@ import msgspec
 
 from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import TaskGuard
+from ariacluster.domain.name_conflicts import FILE_EXISTS
 from ariacluster.domain.option_changes import start_options
 from ariacluster.domain.task import DOWNLOADED, Task, TaskSpec, TaskState
 from ariacluster_node.aria2.interface import Download, FetchedDocument
@@ -289,6 +290,8 @@ def _check_folder(
         return None
     if task is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return DeleteStaging(task_id)
+    if task.state is TaskState.FAILED and task.failures and task.failures[-1].code == FILE_EXISTS:
+        return DeleteStaging(task_id)  # the files must not appear later, when the name becomes free
     if ended := _report_published(folder, task) or _publish_complete(folder, task):
         return ended
     if node not in (task.data_node, *task.spare_nodes) or folder.receipt is not None:

@@ -382,7 +382,7 @@ def stays_inside(spec: TaskSpec) -> None:
     assert target.is_relative_to(ROOT)
     assert target != ROOT
     assert not any(part.startswith(".ariacluster") for part in target.relative_to(ROOT).parts)
-    windows = PureWindowsPath("D:/downloads") / spec.dir / (spec.out or "f")
+    windows = PureWindowsPath(f"D:/downloads/{spec.dir}/{spec.out or 'f'}")  # `a: b` is a name, not a drive
     assert windows.is_relative_to("D:/downloads")
     assert ".." not in windows.parts
 

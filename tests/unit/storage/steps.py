@@ -86,12 +86,16 @@ async def download(folders: LocalDownloadStorage, files: Mapping[str, bytes], ta
 
 
 async def receive(
-    folders: LocalDownloadStorage, files: Mapping[str, bytes], dir: str = "", numbers: set[int] | None = None
+    folders: LocalDownloadStorage,
+    files: Mapping[str, bytes],
+    dir: str = "",
+    numbers: set[int] | None = None,
+    **fields: Any,
 ) -> Manifest:
-    """Add the files as a copy of the task `A`, or repair those with these numbers."""
+    """Add the files as a copy of the task `A`, or repair those with these numbers. `fields`: of its manifest."""
     incoming = await folders.files.incoming_folder(A, dir)
     listing: Listing = await Transfer(MemorySource(files), IncomingFiles(incoming)).run(numbers)
-    manifest = await folders.files.add(Manifest(id=COPY, task=A, dir=dir), listing, numbers, incoming)
+    manifest = await folders.files.add(Manifest(id=COPY, task=A, dir=dir, **fields), listing, numbers, incoming)
     await folders.files.discard_incoming(A)
     return manifest
 

@@ -1,0 +1,42 @@
+"""Decide what happens if a finished file's name is taken: aria2's `allow-overwrite` and `auto-file-renaming`."""
+
+import msgspec
+
+from ariacluster.domain.task import Task
+
+FILE_EXISTS, NAME_TAKEN = 13, "storage.name_taken"
+"""aria2's error code, and the message, for a name that is taken and must not change."""
+
+
+class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """How files get their names in one download folder.
+
+    `overwrites`: they replace intact files that other tasks have published. `renames`: any other name that is taken gets a
+    number, instead of being an error. `merges`: they go into existing folders if each of them can have its name there.
+    `added_at`: when their task was added (ms since the epoch); a late copy doesn't replace the files of a newer task.
+    """
+
+    overwrites: bool = False
+    renames: bool = True
+    merges: bool = False
+    added_at: int = 0
+
+
+def naming_of(task: Task, *, is_destination: bool, is_passing: bool = False) -> Naming:
+    """Return the task's rules for one folder. `is_destination`: the user expects the files there, unlike a further copy.
+    `is_passing`: they only wait there for their delivery, so any name will do."""
+    if is_passing:
+        return Naming(added_at=task.created_at)
+    spec = task.spec
+    overwrites, renames = (
+        spec.options.get("allow-overwrite") == "true",
+        spec.options.get("auto-file-renaming") != "false",
+    )
+    # `addMetalink` makes a task of each file, and these share their folders.
+    is_part = spec.rpc is not None and spec.document is not None and spec.document.kind == "metalink"
+    return Naming(
+        overwrites=overwrites,
+        renames=renames or not is_destination,
+        merges=overwrites or not renames or is_part or "index-out" in spec.options,
+        added_at=task.created_at,
+    )
