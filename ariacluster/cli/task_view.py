@@ -147,7 +147,7 @@ def short_ids(ids: Iterable[str]) -> dict[str, str]:
 
 def task_table(tasks: Sequence[TaskResource], width: int, now: datetime, *, whole_ids: bool) -> list[Text]:
     ids = {task.id: task.id for task in tasks} if whole_ids else short_ids(task.id for task in tasks)
-    has_reasons = any(task.status in ("failed", "pending") or task.transfers for task in tasks)
+    has_reasons = any(task.status in ("failed", "pending") or task.transfers or task.seeding for task in tasks)
     lines = table(
         _REASON_COLUMNS if has_reasons else _COLUMNS, [_row(task, ids[task.id], now) for task in tasks], width
     )
@@ -180,7 +180,7 @@ def reason_text(task: TaskResource) -> str:
     if task.status == "failed":
         error = task.error_message or task.reason
         return f"needs a new link: {error}" if task.needs_link and not task.login_host else error
-    return "" if task.is_settled and not task.reason_code.startswith("copy.") else task.reason
+    return "" if task.is_settled and not task.reason_code.startswith(("copy.", "seeding.")) else task.reason
 
 
 def obstacles(task: TaskResource) -> list[str]:
@@ -220,7 +220,7 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
     facts.extend(("" if i else "what to do", Text(plain(step))) for i, step in enumerate(next_steps(task)))
     if task.reason and task.reason != task.error_message and not (task.result and task.locations and task.transfers):
         label = "chosen for" if task.worker_id else "waiting for" if task.status == "pending" else "reason"
-        if task.result and not task.is_settled:
+        if (task.result and not task.is_settled) or task.reason_code.startswith("seeding."):
             label = "files"
         facts.append((label, Text(plain(task.reason))))
     for label, values in (

@@ -134,6 +134,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `metalink` if it was uploaded. `secrets`: names of secret values, which are never shown. `total_bytes`: of the files
     selected by `select-file`; while aria2 runs, of the pieces that contain them.
 
+    `seeding`: `active` or `paused` for a downloaded torrent that has not reached its `seed-ratio` or `seed-time`. `pause`,
+    `resume` and `stop-seeding` change that.
+
     `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
     other host asks for its login, which `trust` allows.
 
@@ -194,6 +197,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     needs_link: bool = False
     can_keep: bool = False
     login_host: str | None = None
+    seeding: str | None = None
+    uploaded_bytes: int = 0
     upload_speed: int = 0
     info_hash: str | None = None
     document: str | None = None

@@ -130,6 +130,7 @@ def add_to(tasks: typer.Typer) -> None:
     ]
     command(tasks, "relink", examples=relink_examples)(relink)
     command(tasks, "keep", examples=["ariacluster task keep 1f2e3d4c"])(keep)
+    command(tasks, "stop-seeding", examples=["ariacluster task stop-seeding 1f2e3d4c"])(stop_seeding)
     trust_examples = [
         "ariacluster task trust 1f2e3d4c login.example.org --user ann",
         "ariacluster task trust 1f2e3d4c login.example.org --header 'Authorization: Bearer …'",

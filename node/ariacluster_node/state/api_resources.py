@@ -46,6 +46,7 @@ def task_resource(
         done = min(done, total)
     live = progress is not None and task.state is TaskState.DOWNLOADING
     node = task.node if task.state is not TaskState.PENDING else None
+    upload = progress if progress and progress.attempt == task.attempt and (live or task.seeder) else None
     return TaskResource(
         **{name: getattr(task.spec, name) for name in _COPIED},
         id=task.id,
@@ -62,7 +63,10 @@ def task_resource(
         completed_bytes=done,
         total_bytes=total,
         download_speed=speed if live else 0,
-        connections=progress.connections if progress is not None and live else 0,
+        connections=progress.connections if progress is not None and (live or task.seeder) else 0,
+        seeding=task.seeding.name.lower() if task.seeding else None,
+        uploaded_bytes=max(task.uploaded, upload.uploaded if upload else 0),
+        upload_speed=upload.upload_speed if upload else 0,
         error_message=to_text(task.reason) if task.state is TaskState.FAILED else None,
         attempt=task.attempt,
         max_attempts=max_attempts(task, settings),

@@ -256,11 +256,15 @@ class TaskActions:
         return msgspec.structs.replace(resource, **fields) if fields else resource
 
     def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
-        """Say why a task waits or stalls; otherwise, return the reason in the log."""
+        """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
         if task.state is TaskState.PENDING:
             if self._replica.standalone and not self._replica.decides_alone(task.id):
                 return "waiting.cluster"
             return placement.explain(self._replica.state, task, candidates, self._clock.now())
+        if task.seeding:
+            code = "seeding.active" if progress else "seeding.waiting"
+            uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
+            return message(code if task.seeder else "seeding.paused", size=uploaded)
         if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
             return stall_reason(60 * progress.stalled_for, progress.connections)
         if (node := task.assigned_to) and (problem := next((c.problem for c in candidates if c.id == node), "")):

@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 from nicegui import ui
 
-from ariacluster.domain.aria2_options import may_seed
 from ariacluster.domain.errors import AriaClusterError, NotFound
 from ariacluster.protocol.resources import LiveFile, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
@@ -133,8 +132,8 @@ class TaskPage:
                 self._layout.send({"type": "task_removed"})
 
     async def _send_details(self, task: TaskResource) -> None:
-        runs = task.status == "downloading" or (task.status in ("delivering", "completed") and may_seed(task.options))
-        version = (task.status, task.dir, task.options)
+        runs = task.status == "downloading" or task.seeding == "active"
+        version = (task.status, task.seeding, task.dir, task.options)
         if not runs and version == self._details_version:
             return
         live = await self._layout.store.client.task_details(task.id)

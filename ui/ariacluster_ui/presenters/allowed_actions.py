@@ -43,6 +43,8 @@ ACTIONS: dict[str, Action] = {
     "trust": Action("log-in", form=True, bulk=False),
     "cancel": Action("ban", final=True),
     "cancel_copies": Action("ban", bulk=False, request="cancel"),
+    "resume_seeding": Action("play", bulk=False, request="resume"),
+    "stop_seeding": Action("ban", bulk=False, request="stop-seeding"),
     "remove": Action("trash-2", final=True, delayed=True),
     "delete": Action("trash-2", final=True),
     "share": Action("external-link", form=True, bulk=False),
@@ -67,6 +69,8 @@ def allowed_actions(task: TaskResource) -> list[str]:
     actions = list(ALLOWED_ACTIONS.get(task.status, ("remove",)))
     if task.status == "completed" and task.can_cancel_copies:
         actions.insert(0, "cancel_copies")
+    if task.seeding:
+        actions[:0] = ["resume_seeding", "stop_seeding"] if task.seeding == "paused" else ["stop_seeding"]
     if task.status == "canceled" and task.locations:
         actions.append("delete")
     if task.result and not task.locations:

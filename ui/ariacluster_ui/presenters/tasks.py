@@ -29,7 +29,7 @@ STATUS_ICONS: dict[str, tuple[str, str]] = {
 ASSIGNED = ("queued", "downloading", "completed")
 """In these states, `reason` says why the node was chosen; in the others, why the task waits."""
 
-FILE_REASON_PREFIXES = ("copy.", "file_error.")
+FILE_REASON_PREFIXES = ("copy.", "file_error.", "seeding.")
 """Reason codes with these prefixes describe the files, not the choice of the node."""
 
 TRANSFER_PROGRESS = ("copy.to ", "copy.delivering ")

@@ -92,7 +92,7 @@ export default {
     visibleActions() {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
       // The main action of a completed download is to get its files.
-      return this.task.status === "completed" ? first.filter((id) => ["retry", "cancel_copies"].includes(id)) : first;
+      return this.task.status === "completed" ? first.filter((id) => ["retry", "cancel_copies", "resume_seeding", "stop_seeding"].includes(id)) : first;
     },
     menu() {
       const items = this.otherActions.slice(this.visibleActions.length).map((id) => ({
