@@ -237,8 +237,8 @@ OPTIONS: dict[str, Option] = {
     "metalink-os": Option(ARIA2, TEXT),
     "metalink-preferred-protocol": Option(ARIA2, choice("http", "https", "ftp", "none"), "none"),
     "metalink-version": Option(ARIA2, TEXT),
-    "seed-ratio": Option(ARIA2, DECIMAL, "1.0"),
-    "seed-time": Option(ARIA2, DECIMAL, "0"),
+    "seed-ratio": Option(NODE, DECIMAL, "1.0"),
+    "seed-time": Option(NODE, DECIMAL, "0"),
     # Tuning of the gateway's requests
     "content-disposition-default-utf8": Option(IGNORED, FLAG, "true"),
     "enable-http-keep-alive": Option(IGNORED, FLAG, "true"),

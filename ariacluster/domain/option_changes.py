@@ -3,14 +3,7 @@
 from collections.abc import Mapping
 from contextlib import suppress
 
-from ariacluster.domain.aria2_options import OPTIONS
-
-DEFAULTS = {
-    "bt-max-peers": "55",
-    "bt-request-peer-speed-limit": "51200",
-    "max-download-limit": "0",
-    "max-upload-limit": "0",
-}
+from ariacluster.domain.aria2_options import IGNORED, OPTIONS
 
 _LIVE = ("bt-max-peers", "bt-request-peer-speed-limit", "max-download-limit", "max-upload-limit")
 """aria2 applies these to a running download (aria2 manual, "aria2.changeOption")."""
@@ -21,10 +14,12 @@ _NO_RESTART = frozenset(
         # These matter when the download has ended or failed, and the node reads them from the task then.
         "allow-overwrite", "auto-file-renaming", "max-file-not-found", "max-tries", "pause-metadata", "retry-wait",
         "seed-ratio", "seed-time",
-        # These make no difference to the published files.
-        "bt-remove-unselected-file", "continue", "force-save", "save-not-found",
+        "bt-remove-unselected-file",  # such files are never published
+        *(name for name, option in OPTIONS.items() if option.handling is IGNORED),
     }
 )  # fmt: skip
+
+_DEFAULTS = {name: option.default for name, option in OPTIONS.items() if option.default}
 
 _FILES = (
     "bt-metadata-only", "bt-save-metadata", "dry-run", "follow-metalink", "follow-torrent", "index-out", "select-file",
@@ -33,13 +28,13 @@ _FILES = (
 
 def live_options(options: Mapping[str, str]) -> dict[str, str]:
     """Return the values of all options that change while the download continues."""
-    return {name: options.get(name, DEFAULTS[name]) for name in _LIVE}
+    return {name: options.get(name, OPTIONS[name].default) for name in _LIVE}
 
 
 def start_options(options: Mapping[str, str]) -> dict[str, str]:
     """Return the options that only a restart can change. The result is the same for options that have the same effect."""
     values = {name: _normalized(name, value) for name, value in options.items() if name not in _NO_RESTART}
-    return {name: value for name, value in values.items() if value != DEFAULTS.get(name)}
+    return {name: value for name, value in values.items() if value != _DEFAULTS.get(name)}
 
 
 def have_same_files(one: Mapping[str, str], other: Mapping[str, str]) -> bool:

@@ -17,6 +17,7 @@ from ariacluster.domain.task import (
     Copy,
     CopyJob,
     CopyState,
+    Document,
     FailureKind,
     FileEntry,
     Priority,
@@ -62,6 +63,7 @@ from ariacluster_node.state.commands import (
     SetNodeLimits,
     SetQueuePosition,
     Start,
+    StopSeeding,
     Submit,
     Undrain,
     Unregister,
@@ -80,6 +82,11 @@ START = 1_000_000
 
 SPECS = (
     TaskSpec(urls=("https://User@Three/f?q=1", "ftp://[2001:db8::1]/f"), options={"split": "3"}, headers=("A: b",)),
+    TaskSpec(
+        urls=("magnet:?xt=urn:btih:" + "5" * 40,),
+        options={"seed-ratio": "1"},
+        document=Document(kind="torrent", digest="d", name="n"),
+    ),
     TaskSpec(urls=("http://one:80/g",), options={"max-connection-per-server": "2"}, not_before=START + 50_000),
     TaskSpec(urls=("magnet:?dn=x&xt=urn:btih:" + 20 * "aB",), not_before=7),
     TaskSpec(urls=("http://one/f",), deliver_to="b"),
@@ -214,6 +221,7 @@ VERBS = 60 * ("next",) + (
         "edit",
         "reorder",
         "cancel",
+        "stop-seeding",
         "remove",
         "register",
     ),
@@ -460,11 +468,14 @@ def about_members(action: str, intent: Intent) -> Command | None:
 
 
 def about_task(action: str, task: str) -> Command:
-    plain: dict[str, type[Pause | Resume | Retry | Cancel | Remove | Verify | FinishDelivery | LoseFiles]] = {
+    plain: dict[
+        str, type[Pause | Resume | Retry | Cancel | Remove | Verify | FinishDelivery | LoseFiles | StopSeeding]
+    ] = {
         "pause": Pause,
         "resume": Resume,
         "retry": Retry,
         "cancel": Cancel,
+        "stop-seeding": StopSeeding,
         "remove": Remove,
         "verify": Verify,
         "finish": FinishDelivery,

@@ -352,6 +352,11 @@ async def keep(invocation: Invocation, tasks: TaskArguments) -> int:
     return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.run_action(ref, "keep"))
 
 
+async def stop_seeding(invocation: Invocation, tasks: TaskArguments) -> int:
+    """Stop seeding torrents. Their files stay."""
+    return await _for_each(invocation, ids_of(tasks), lambda client, ref: client.run_action(ref, "stop-seeding"))
+
+
 async def trust(
     invocation: Invocation,
     task: TaskArgument,

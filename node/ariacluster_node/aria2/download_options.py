@@ -105,8 +105,6 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options["bt-remove-unselected-file"] = "true" if _has_unknown_files(job) else "false"
     if should_seed(job):
         options |= {"seed-ratio": "0", "seed-time": _TEN_YEARS}  # the worker decides when seeding ends
-    elif not options.keys().isdisjoint(("seed-ratio", "seed-time")):
-        options["seed-time"] = "0"
     if job.seed_only:
         options |= _SEED_ONLY
     return options

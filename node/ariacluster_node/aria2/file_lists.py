@@ -49,7 +49,7 @@ def prepare_seeding(job: Aria2Job) -> None:
     selected = set(selected_numbers(job.options, len(torrent.files))) - document.padding
     ranges = [ends for number, ends in enumerate(pairwise(offsets), 1) if number in selected]
     path = job.folder / ((document.folder.rstrip("/") or document.files[0].path) + SUFFIX)
-    path.write_bytes(torrent_control_file(torrent.info_hash, torrent.piece_length, offsets[-1], ranges))
+    path.write_bytes(torrent_control_file(torrent.info_hash, torrent.piece_length, offsets[-1], job.uploaded, ranges))
 
 
 def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | None) -> tuple[StagedFile, ...]:

@@ -83,6 +83,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """The selected files of its torrent are complete and published, so aria2 must not write to them."""
     counts_tries: bool = False
     """See `GatewayDownload`."""
+    uploaded: int = 0
+    """With `seed_only`: the bytes from which aria2 continues to count."""
     in_order: bool = False
     """Avoid gaps: other nodes can copy a running download only up to the first one."""
 

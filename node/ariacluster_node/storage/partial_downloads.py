@@ -60,14 +60,16 @@ def read_lengths(data: bytes) -> Lengths:
         raise Unavailable("partial.control_file", reason=reason) from None
 
 
-def torrent_control_file(info_hash: str, piece_length: int, total: int, ranges: Iterable[tuple[int, int]]) -> bytes:
+def torrent_control_file(
+    info_hash: str, piece_length: int, total: int, uploaded: int, ranges: Iterable[tuple[int, int]]
+) -> bytes:
     """Return a control file that lists all pieces with bytes of the `ranges` (start, stop) as complete."""
     field = bytearray(-(-total // (8 * piece_length)))
     for start, stop in ranges:
         for piece in range(start // piece_length, -(-stop // piece_length)) if start < stop else ():
             field[piece // 8] |= 0x80 >> piece % 8
     digest = bytes.fromhex(info_hash)
-    lengths = _LENGTHS.pack(piece_length, total, 0, len(field))
+    lengths = _LENGTHS.pack(piece_length, total, uploaded, len(field))
     return _HEAD.pack(_VERSION, _CHECK_INFO_HASH, len(digest)) + digest + lengths + field + _COUNT.pack(0)
 
 

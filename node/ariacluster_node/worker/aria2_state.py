@@ -178,6 +178,7 @@ class Aria2State:
             local_servers=self._local_servers(task),
             size=task.size,
             seed_only=task.result is not None,
+            uploaded=task.uploaded,
         )
 
     async def share_document(self, file: DocumentFile) -> Document:

@@ -1,6 +1,6 @@
 """Seed the torrents for which the state says so: add them to aria2 again, count their upload and time, and end them.
 
-The node checks ratio and time itself, because aria2 would start to count anew after each pause and restart.
+The node checks ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts its time anew.
 """
 
 import asyncio
@@ -8,6 +8,7 @@ import math
 from dataclasses import dataclass
 
 import structlog
+from msgspec.structs import replace
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError
@@ -43,8 +44,6 @@ class _Seed:
     task: Task
     uploaded: int
     seeded_s: float
-    uploaded_before: int = 0
-    """Bytes that aria2's own count lacks."""
     seen_at: float | None = None
     """None if it didn't run in the last round."""
     checked_at: float = -math.inf
@@ -66,11 +65,6 @@ class Seeder:
         self._seeds: dict[str, _Seed] = {}
         self._recorded_at = -math.inf
         self._checks_left = 0
-
-    def uploaded(self, task_id: str) -> int:
-        """Return the bytes that a download of aria2 has uploaded, including those before a restart."""
-        seed = self._seeds.get(task_id)
-        return seed.uploaded if seed else self._aria2.downloads[task_id].uploaded
 
     async def reconcile(self, cap_problem: str) -> list[Command]:
         """Return the commands that record and end seeding. `cap_problem`: set if the data cap is reached."""
@@ -99,7 +93,7 @@ class Seeder:
         download, seen_at = self._aria2.downloads.get(seed.task.id), seed.seen_at
         seed.seen_at = now if download and download.seeding and download.status == "active" else None
         if download:
-            seed.uploaded = max(seed.uploaded, seed.uploaded_before + download.uploaded)
+            seed.uploaded = max(seed.uploaded, download.uploaded)
             seed.error = download.error_message or seed.error
         if seen_at is not None and seed.seen_at is not None:
             seed.seeded_s += now - seen_at
@@ -125,16 +119,15 @@ class Seeder:
             if not is_added:
                 if task.torrent is None:
                     return "seeding.not_started"
-                await self._start(seed, PreparedTask(task, folder))
+                await self._start(PreparedTask(replace(task, uploaded=seed.uploaded), folder))
         except AriaClusterError as error:
             log.warning("seeding interrupted", task=task.id, reason=error.detail)
             seed.error = error.message
         return None
 
-    async def _start(self, seed: _Seed, prepared: PreparedTask) -> None:
+    async def _start(self, prepared: PreparedTask) -> None:
         task = prepared.task
         task_validation.check_before_download(task.id, self._credentials.decrypt(task.spec))
-        seed.uploaded_before = seed.uploaded
         self._usage.start(task, resumes=True)
         [refusal] = await self._aria2.add_all([prepared])
         if refusal:

@@ -113,7 +113,7 @@ class Worker:
                 connections=download.connections,
                 active=download.status == "active" and not download.seeding,
                 seeding=download.seeding,
-                uploaded=self._seeder.uploaded(gid),
+                uploaded=download.uploaded,
                 upload_speed=download.upload_speed,
                 seeders=download.seeders,
                 stalled_for=int(self._stalls.stalled_for(AttemptRef(gid, self._aria2.attempts[gid]), now) // 60),

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import pytest
 
 from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, completed, gone, restart, task_when
 from tests.support import ports, processes
@@ -26,14 +25,19 @@ FILES = {name: os.urandom(600_000) for name in ("a", "b", "c")}
 
 async def call(node: Node, method: str, *parameters: Any) -> Any:
     request = {"id": 1, "method": f"aria2.{method}", "params": parameters}
-    async with aiohttp.ClientSession() as session, session.post(f"http://{node.address}/jsonrpc", json=request) as response:
+    async with (
+        aiohttp.ClientSession() as session,
+        session.post(f"http://{node.address}/jsonrpc", json=request) as response,
+    ):
         answer = await response.json(content_type=None)
     assert "result" in answer, answer
     return answer["result"]
 
 
 @asynccontextmanager
-async def only_seeder(node: Node, content: Path, *, hybrid: bool = False, **fields: Any) -> AsyncIterator[tuple[Any, Swarm]]:
+async def only_seeder(
+    node: Node, content: Path, *, hybrid: bool = False, **fields: Any
+) -> AsyncIterator[tuple[Any, Swarm]]:
     """Download a torrent of `FILES`, and stop the seeder that it came from."""
     write_files(content)
     async with torrent.swarm(content, content.with_name("swarm"), hybrid=hybrid) as swarm:
@@ -53,7 +57,9 @@ def write_files(folder: Path) -> None:
 async def fetch_as_peer(swarm: Swarm, folder: Path, name: str) -> None:
     """Run a plain aria2c until it has this file."""
     arguments: list[str | Path] = [torrent.find_aria2c(), "--no-conf", *torrent.ALONE, f"--dir={folder}", swarm.url]
-    async with processes.running([*arguments, f"--listen-port={ports.free_port()}"], folder.parent, name=folder.name) as peer:
+    async with processes.running(
+        [*arguments, f"--listen-port={ports.free_port()}"], folder.parent, name=folder.name
+    ) as peer:
         path = folder / swarm.torrent.name / name
         await until(lambda: content_of(path) == FILES[name], "the peer has the file", timeout=PATIENCE_S)
         peer.kill()
@@ -72,8 +78,13 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         assert all(one["used_slots"] == 0 for one in await ask(leader, "GET", "/nodes"))
 
         await call(leader, "pauseAll")
-        await until(lambda: any(one.event == "stopped" for one in swarm.tracker.announces), "it has left the swarm")
-        paused = await task_when(leader, task, lambda found: found["uploaded_bytes"] >= 600_000, "the upload is recorded")
+        await until(
+            lambda: any(one.event == "stopped" and one.uploaded for one in swarm.tracker.announces),
+            "it has left the swarm",
+        )
+        paused = await task_when(
+            leader, task, lambda found: found["uploaded_bytes"] >= 600_000, "the upload is recorded"
+        )
         assert paused["seeding"] == "paused"
         await node.stop()
         await call(leader, "unpause", task["id"])
@@ -81,10 +92,13 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         await restart(cluster, node)
         await until(lambda: swarm.tracker.announces, "it is back in the swarm", timeout=PATIENCE_S)
         assert swarm.tracker.announces[0].left > 0, "it must not offer pieces that it lacks"
+        assert swarm.tracker.announces[0].uploaded == 0, "the tracker has counted the earlier upload"
         await fetch_as_peer(swarm, tmp_path / "second", "b")
         assert published.stat().st_ctime_ns == changed_at
 
-        await call(leader, "changeOption", task["id"], {"seed-ratio": "2"})
+        await call(
+            leader, "changeOption", task["id"], await call(leader, "getOption", task["id"]) | {"seed-ratio": "2"}
+        )
         ended = await task_when(leader, task, lambda found: not found["seeding"], "the ratio is reached")
         assert ended["uploaded_bytes"] >= 1_200_000
         assert {path.name: content_of(path) for path in published.parent.iterdir()} == {"b": FILES["b"]}
@@ -112,15 +126,14 @@ async def test_edited_file_ends_seeding_and_is_not_repaired(cluster: Cluster, tm
         assert content_of(node.downloads / "edited" / "a") == bytes(600_000)
 
 
-@pytest.mark.parametrize("api", ["rpc", "rest"])
-async def test_speed_limit_changes_without_a_second_request(cluster: Cluster, web: Origin, api: str) -> None:
-    node, path = cluster.nodes[0], f"/bytes/8000000/limited-{api}"
+async def test_speed_limit_changes_without_a_second_request(cluster: Cluster, web: Origin) -> None:
+    node, path = cluster.nodes[0], "/bytes/8000000/limited"
     task = await add(node, web.url(path, ranges=0), options={"max-download-limit": "50K"})
     await task_when(node, task, lambda found: found["completed_bytes"], "it downloads")
     requests = web.requests[path]
-    options = {"max-download-limit": "0", "bt-max-peers": "9", "max-tries": "9", "min-split-size": "1M"}
-    if api == "rpc":  # AriaNg may send back all that it has read
-        await call(node, "changeOption", task["id"], await call(node, "getOption", task["id"]) | options)
-    else:
-        await ask(node, "PATCH", f"/tasks/{task['id']}", {"options": options})
+    options = {"bt-max-peers": "9", "max-tries": "9", "min-split-size": "1M", "use-head": "true"}
+    await ask(node, "PATCH", f"/tasks/{task['id']}", {"options": options})
+    await call(
+        node, "changeOption", task["id"], await call(node, "getOption", task["id"]) | {"max-download-limit": "0"}
+    )
     assert ((await completed(node, task))["attempt"], web.requests[path]) == (1, requests)

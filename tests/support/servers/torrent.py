@@ -165,13 +165,14 @@ def _pieces(paths: list[Path], length: int) -> Iterator[bytes]:
 
 
 class Announce(msgspec.Struct, frozen=True):
-    """A client's announce. `left` is in bytes; `event` is "", started, completed or stopped."""
+    """A client's announce. `left` and `uploaded` are in bytes; `event` is "", started, completed or stopped."""
 
     infohash: str
     address: str
     port: int
     left: int
     event: str
+    uploaded: int = 0
 
 
 class Tracker:
@@ -207,6 +208,7 @@ class Tracker:
                 address=request.remote or "127.0.0.1",
                 port=int(words["port"][0]),
                 left=int(words.get("left", ["1"])[0]),
+                uploaded=int(words.get("uploaded", ["0"])[0]),
                 event=words.get("event", [""])[0],
             )
         except (KeyError, ValueError) as error:

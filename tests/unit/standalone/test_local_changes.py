@@ -11,10 +11,12 @@ from ariacluster.domain.member import Member
 from ariacluster.domain.task import (
     CopyJob,
     CopyState,
+    Document,
     FailureKind,
     FileEntry,
     Priority,
     Result,
+    Seeding,
     Task,
     TaskSpec,
     TaskState,
@@ -211,3 +213,18 @@ def test_task_stays_own_after_a_part_of_the_changes_was_handed_over() -> None:
     play(table.state, [c.Submit(new, SPEC)], table)
     del table.changes[new]
     play(table.state, [c.Assign(new, 1, "laptop", "")], table)
+
+
+def test_seeding_keeps_its_counts_and_stays_ended_if_one_side_has_ended_it() -> None:
+    torrent = Document(kind="torrent", digest="d", name="n")
+    seeds: list[Step] = [edit(document=torrent, options={"seed-ratio": "1"}), complete("m")]
+    here: list[Step] = [c.RecordSeeding(T, 1, 7, 9), edit(options={"seed-ratio": "3"}), c.Pause(T)]
+    task, _ = combined(common=seeds, here=here, there=[c.RevokeLinks(T)])
+    assert (task.seeding, task.uploaded, task.seeded_s, task.spec.options) == (
+        Seeding.PAUSED,
+        7,
+        9,
+        {"seed-ratio": "3"},
+    )
+    assert not combined(common=seeds, here=here, there=[c.StopSeeding(T)])[0].seeding
+    assert not combined(common=seeds, here=[c.StopSeeding(T)], there=[c.Pause(T)])[0].seeding

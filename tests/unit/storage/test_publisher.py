@@ -338,3 +338,20 @@ async def test_seeded_file_can_be_deleted_before_it_is_hashed(folders: LocalDown
     await discard(folders, A)
     assert await faults(folders, receipt.result.manifest) == {}
     assert await folders.files.delete(receipt.result.manifest) == []
+
+
+@pytest.mark.parametrize("links", [True, False])
+async def test_files_can_seed_until_the_user_has_deleted_all(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch, links: bool
+) -> None:
+    if not links:
+        monkeypatch.setattr(os, "link", refuse(errno.EPERM))
+    files, request = {"d/a": b"1", "d/b": b"2"}, PublishRequest(A, 1, "", seeding=True)
+    write(data := await folders.open(A, discard_existing=True), files)
+    await folders.sync(request)
+    await folders.publish_all([request])
+    assert below(root) == files
+    (root / "d/a").unlink()
+    assert await folders.seed_folder(A) == data
+    (root / "d/b").unlink()
+    assert await folders.seed_folder(A) is None
