@@ -360,8 +360,3 @@ OPTIONS: dict[str, Option] = {
 def keeping_page(options: Mapping[str, str]) -> dict[str, str]:
     """Return the options with which a task accepts a response that looks like an error page."""
     return {**options, KEEP_PAGE: "true"}
-
-
-def may_seed(options: Mapping[str, str]) -> bool:
-    """Return whether a torrent with these options may still upload when it is completed."""
-    return "seed-time" in options or "seed-ratio" in options

@@ -376,7 +376,12 @@ def _may_edit_downloaded(task: Task, new: TaskSpec) -> bool:
     # A new proxy could read the passkeys in its torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
     options = new.options if task.seeding and is_safe and have_same_files(old.options, new.options) else old.options
-    return msgspec.structs.replace(old, deliver_to=new.deliver_to, copies=new.copies, options=options) == new
+    return (
+        msgspec.structs.replace(
+            old, deliver_to=new.deliver_to, copies=new.copies, client_paths=new.client_paths, options=options
+        )
+        == new
+    )
 
 
 def _set_queue_position(state: ClusterState, task: Task, command: SetQueuePosition, _at: int) -> Outcome:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import MAX_FILES, CopyJob, CopyState, FileEntry, Result, TaskSpec, TaskState, spec_hash
+from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.versions import MAX_ETAG_CHARS
 from ariacluster_node.raft.interface import MAX_PROPOSAL_BYTES
 from ariacluster_node.state.commands import (
@@ -201,7 +202,9 @@ def test_largest_reports_fit_into_a_log_entry(length: int) -> None:
     result = Result(total_bytes=2**62, file_count=10**6, files=files, manifest="m" * 16, attempt=2**62)
     paths = (f"{'x' * length}.999999",) * MAX_FILES
     complete = attempt_completed(
-        task, Receipt(attempt=1, result=result, folder="f" * 32, paths=paths), "v" * (MAX_ETAG_CHARS + 100)
+        task,
+        Receipt(attempt=1, result=result, folder="f" * 32, paths=paths),
+        Download(gid="t", status="complete", validator="v" * (MAX_ETAG_CHARS + 100)),
     )
     assert complete.copy and complete.copy.paths
     lost = (10**6,) * MAX_LOST_FILES
