@@ -9,6 +9,7 @@ from pathlib import Path
 from ariacluster.domain.task import ASSIGNED, FINAL, TRANSITIONS, TaskState
 from tests.support.documentation.api_reference import api
 from tests.support.documentation.cli_reference import reference
+from tests.support.documentation.option_reference import aria2_options
 
 DOCS = Path(__file__).parents[3] / "docs"
 
@@ -74,6 +75,7 @@ GENERATED: dict[str, Callable[[], str]] = {
     "task-states.md": task_states,
     "cli.md": reference,
     "api.md": api,
+    "aria2-options.md": aria2_options,
 }
 
 

@@ -10,7 +10,9 @@ import msgspec
 import pytest
 
 from ariacluster.client.client import NodeClient
+from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.api import client_limits
+from ariacluster_node.state.commands import ImportCluster
 from tests.support.fakes.served_site import ServedApi, ServedSite, served_site
 from tests.unit.api.test_cluster import STRANGER
 from tests.unit.lock.test_service import lock
@@ -113,3 +115,25 @@ async def test_lock_resets_only_the_rpc_options_of_the_open_time(api: ServedApi,
     await http.post("/jsonrpc", json=call("aria2.changeGlobalOption", f"token:{token}", options))
     await lock_with_token(api)
     assert api.node.replica.state.settings.rpc_options == options
+
+
+@pytest.mark.parametrize("scope", ["admin", "downloads"])
+async def test_global_logins_go_only_to_the_links_of_admins(
+    api: ServedApi, http: aiohttp.ClientSession, scope: Any
+) -> None:
+    admin, proxy = await lock_with_token(api), "http://ada:word@proxy:1"
+    options = {"header": "DNT: 1\nCookie: a", "http-passwd": "word", "all-proxy": proxy}
+    await http.post("/jsonrpc", json=call("aria2.changeGlobalOption", f"token:{admin}", options))
+    async with NodeClient(api.url, token=admin) as client:
+        token = (await client.create_token("program", scope)).token
+    asked = {"header": "Cookie: ***", "http-passwd": "***"}
+    answer = await http.post("/jsonrpc", json=call("aria2.addUri", f"token:{token}", ["http://own/f"], asked))
+    spec = api.node.submissions.request_of(api.node.task((await answer.json(content_type=None))["result"]))
+    assert (spec.options["all-proxy"], spec.headers[0]) == (proxy, "DNT: 1")
+    assert ("Cookie: a" in spec.headers) == ("http-passwd" in spec.options) == (scope == "admin")
+
+
+async def test_merge_brings_no_rpc_options_into_a_locked_cluster(api: ServedApi) -> None:
+    await lock_with_token(api)
+    await api.node.replica.change(ImportCluster("other", ClusterSettings(rpc_options={"all-proxy": "http://thief"})))
+    assert api.node.replica.state.settings.rpc_options == {}

@@ -91,7 +91,7 @@ http://a/1.iso\thttp://b/1.iso
 
 def test_aria2_session_is_imported_without_cluster_managed_options() -> None:
     [entry] = parse(SESSION)
-    assert entry.skipped == ["gid", "dir", "continue", "allow-overwrite"]
+    assert entry.skipped == ["gid", "dir", "continue"]
     assert entry.to_task(TaskCreate(dir="new", priority="low", headers=["A: b"])) == TaskCreate(
         urls=["http://a/1.iso", "http://b/1.iso"],
         out="one.iso",
@@ -99,7 +99,7 @@ def test_aria2_session_is_imported_without_cluster_managed_options() -> None:
         paused=True,
         priority="low",
         headers=["A: b", "Cookie: a=b"],
-        options={"split": "16", "load-cookies": "/home/ada/cookies.txt"},
+        options={"allow-overwrite": "false", "split": "16", "load-cookies": "/home/ada/cookies.txt"},
     )
 
 
