@@ -85,6 +85,28 @@ def _live_files(live: LiveResource, width: int) -> list[Text]:
     return [Text(), head, *_table(rows, width), *_more(len(chosen) - MAX_FILES, "file")]
 
 
+def _file_choice(task: TaskResource, live: LiveResource, width: int) -> list[Text]:
+    """Return all files of a paused torrent with their numbers, and the commands that choose among them."""
+    rows = [
+        [
+            Cell(f"  {file.number}"),
+            Cell("[x]" if file.selected else "[ ]"),
+            Cell(units.format_size(file.length), "dim"),
+            Cell(plain(file.path)),
+        ]
+        for file in live.files
+    ]
+    return [
+        Text(),
+        Text("Files", style="bold"),
+        *_table(rows, width),
+        *_more(live.file_count - len(rows), "file"),
+        Text(),
+        Text(f"To choose: ariacluster task edit {task.id} --option select-file=1,3-5"),
+        Text(f"To start:  ariacluster task resume {task.id}"),
+    ]
+
+
 def _servers(live: LiveResource, width: int) -> list[Text]:
     if not live.servers:
         return []
@@ -264,6 +286,8 @@ def task_details(task: TaskResource, width: int, now: datetime, *, live: LiveRes
         lines.extend(indent_wrapped(Text(f"  {label:<12}   ", style="dim"), value, width))
     if live is not None and live.running:
         lines.extend(live_details(live, width))
+    elif live is not None and live.files:
+        lines.extend(_file_choice(task, live, width))
     lines.extend(_attempts(task, width, now))
     if len(task.files) > 1 or not task.locations:
         lines.extend(_files(task, width))

@@ -37,6 +37,7 @@ from ariacluster.protocol.requests import (
     NodePatch,
     RecoverRequest,
     RelinkRequest,
+    SeedingRequest,
     SettingsPatch,
     ShareRequest,
     TaskCreate,
@@ -48,6 +49,7 @@ from ariacluster.protocol.requests import (
 from ariacluster.protocol.resources import (
     BatchResult,
     BulkResult,
+    ClientSetupResource,
     ClusterResource,
     HistoryEntry,
     InvitationResource,
@@ -230,6 +232,13 @@ class NodeClient:
     async def update_settings(self, patch: SettingsPatch) -> ClusterSettings:
         """Change cluster settings; omitted fields stay as they are."""
         return await self._transport.send("PATCH", routes.SETTINGS, patch, ClusterSettings)
+
+    async def client_setup(self) -> ClientSetupResource:
+        """Return the values with which aria2 clients use this node."""
+        return await self._transport.read(routes.CLIENTS, ClientSetupResource)
+
+    async def set_client_seeding(self, seeding: SeedingRequest) -> ClientSetupResource:
+        return await self._transport.send("PUT", routes.CLIENTS_SEEDING, seeding, ClientSetupResource)
 
     async def test_notifications(self) -> None:
         """Send a message to all targets of the setting `notify`. Raises `Conflict` if one doesn't get it."""

@@ -3,12 +3,16 @@
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import groupby
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.torrent import TorrentFile
 from ariacluster.domain.url_parser import fields, split
 
 SELECT_FILE = "select-file"
+
+PAUSE_METADATA = "pause-metadata"
+"""Pauses a task as soon as the files of the torrent behind its link are known."""
 
 METALINK_FILTERS = ("metalink-language", "metalink-os", "metalink-version")
 """With any of these options aria2 numbers only the matching files of a Metalink."""
@@ -38,13 +42,13 @@ def parse_ranges(text: str) -> list[range]:
     return disjoint
 
 
-def format_ranges(numbers: Iterable[int]) -> str:
-    """Return file numbers as `select-file` takes them, such as `1,3-5`."""
+def format_ranges(numbers: Iterable[int], offered: Iterable[int]) -> str:
+    """Return the `numbers` that were chosen among those `offered` as `select-file` takes them, such as `1,3-5`.
+
+    A range spans the numbers that were not offered. They are padding files, and may be every second file."""
     chosen = set(numbers)
-    firsts, lasts = (sorted(number for number in chosen if number + step not in chosen) for step in (-1, 1))
-    return ",".join(
-        str(first) if first == last else f"{first}-{last}" for first, last in zip(firsts, lasts, strict=True)
-    )
+    runs = (list(run) for is_chosen, run in groupby(offered, chosen.__contains__) if is_chosen)
+    return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
 
 
 def selection_of(urls: Sequence[str]) -> str:

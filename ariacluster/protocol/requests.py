@@ -138,6 +138,14 @@ class RelinkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     headers: list[str] | None = None
 
 
+class SeedingRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Body of `PUT /clients/seeding`. Torrents that aria2 clients add from now on seed until they reach the `ratio` (0: no
+    limit) or for `minutes`, whichever comes first. Without both, they don't seed."""
+
+    ratio: Annotated[float, msgspec.Meta(ge=0, le=1_000_000)] | None = None
+    minutes: Annotated[float, msgspec.Meta(ge=0, le=10_000_000)] | None = None
+
+
 class TrustRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Body of `POST /tasks/{id}/trust`. `hosts`: each `HOST[:PORT]` that gets the login besides the servers of the links.
 

@@ -137,6 +137,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     `seeding`: `active` or `paused` for a downloaded torrent that has not reached its `seed-ratio` or `seed-time`. `pause`,
     `resume` and `stop-seeding` change that.
 
+    `file_choice`: with the option `pause-metadata`, `fetching` until the files of its torrent are known, and `ready` while it
+    is paused so that you can choose among them.
+
     `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
     other host asks for its login, which `trust` allows.
 
@@ -194,6 +197,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     can_retry_copies: bool = False
     can_cancel_copies: bool = False
     source: str | None = None
+    file_choice: str | None = None
     needs_link: bool = False
     can_keep: bool = False
     login_host: str | None = None
@@ -429,6 +433,34 @@ class StatisticsResource(msgspec.Struct, frozen=True, kw_only=True):
     resets_on: date
     uplinks: list[UplinkResource]
     days: list[DayUsage]
+
+
+class FolderResource(msgspec.Struct, frozen=True):
+    """The absolute path of a download folder, and the names of the nodes that have theirs at this path."""
+
+    path: str
+    nodes: list[str]
+
+
+class ClientSetupResource(msgspec.Struct, frozen=True, kw_only=True):
+    """`GET /clients`: how aria2 clients reach the responding node, and where they find their files.
+
+    `local_only`: other machines can't connect. `sleeps`: its machine is not always on. `secret`: the kind that clients have
+    to send: `none`, `rpc_secret` or `token`. `folders`: where the files of new downloads end up. `scattered`: each download
+    ends up in only one of several folders. `seeding`: the global options `seed-ratio` and `seed-time`, if they are set.
+    """
+
+    node: NamedId
+    host: str
+    port: int
+    https: bool
+    local_only: bool
+    sleeps: bool
+    secret: str
+    folders: list[FolderResource]
+    scattered: bool
+    path_aliases: list[str]
+    seeding: dict[str, str]
 
 
 class OtherClusterResource(msgspec.Struct, frozen=True, kw_only=True):

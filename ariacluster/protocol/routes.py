@@ -38,6 +38,8 @@ TOKENS = "/tokens"
 TOKEN = "/tokens/{name}"
 SHARED = "/share/{token}/{name}"
 SETTINGS = "/settings"
+CLIENTS = "/clients"
+CLIENTS_SEEDING = "/clients/seeding"
 NOTIFICATIONS_TEST = "/notifications/test"
 STATISTICS = "/statistics"
 HISTORY = "/history"
@@ -72,9 +74,6 @@ MAX_LIMIT = 1000
 
 MAX_BATCH = 10_000
 """Tasks in one request to `TASKS_BATCH` or `TASKS_IMPORT`."""
-
-MAX_LIVE_FILES = 1_000
-"""Files in a response from `TASK_LIVE`."""
 
 MAX_WATCHED = 1_000
 """Tasks that one subscription to `EVENTS` can follow."""

@@ -9,13 +9,14 @@ from playwright.async_api import Page, expect
 
 from tests.support import nodes
 from tests.support.browser import Watched, chromium, visiting
+from tests.support.cli import ariacluster
 from tests.support.demo import webapp
 from tests.support.fakes.notification_sender import webhook
 from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers.login import PASSWORD, USER, archive_of
 from tests.support.servers.origin import serving
-from tests.support.servers.torrent import swarm
+from tests.support.servers.torrent import make_torrent, seeder, swarm, tracker
 
 pytestmark = pytest.mark.integration
 
@@ -85,6 +86,71 @@ async def test_files_and_limits_of_a_torrent_can_change(watched: Watched, node: 
     await expect(page.locator("dialog footer button")).to_have_text(["Close"])
     await page.locator("dialog footer button").click()
     await expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+@pytest.fixture
+def series(tmp_path: Path) -> Path:
+    """A folder with 130 files."""
+    for season in range(1, 6):
+        folder = tmp_path / "series" / f"Season {season}"
+        folder.mkdir(parents=True)
+        for name in (f"S{season}E{episode:02}.{kind}" for episode in range(1, 14) for kind in ("mkv", "srt")):
+            (folder / name).write_bytes(os.urandom(20_000))
+    return tmp_path / "series"
+
+
+def contents(folder: Path, pattern: str = "*/*") -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.glob(pattern)}
+
+
+async def test_files_of_a_magnet_link_are_chosen_first(
+    watched: Watched, node: Node, series: Path, tmp_path: Path
+) -> None:
+    async with tracker() as tracked:
+        torrent = make_torrent(series, tracked.announce)
+        page = await watched.open("/tasks?add=")
+        await page.locator("textarea[name=text]").fill(torrent.magnet)
+        await page.get_by_label("Choose the files first").check()
+        await page.locator("dialog button[type=submit]").click()
+        await expect(page.locator(".ac-empty[role=status]")).to_contain_text("Fetching the file list")
+        async with seeder(torrent, series, tracked, tmp_path / "seeder"):
+            await page.get_by_label("All files").uncheck(timeout=60_000)
+            await expect(page.get_by_role("button", name="Start download")).to_be_disabled()
+            await page.get_by_role("checkbox", name="Season 5").check()
+            await page.get_by_label("Search files").fill(".srt")
+            await page.get_by_label("65 matches").check()
+            await page.get_by_label("65 matches").uncheck()
+            assert await watched.violations() == []
+
+            await watched.open("/tasks")
+            await expect(page.locator("[data-task]")).to_contain_text("choose its files")
+            await page.get_by_role("link", name="series").click()
+            await expect(page.get_by_text("13 of 130")).to_be_visible()
+            assert list(node.downloads.rglob("*.mkv")) == []
+            await page.get_by_role("button", name="Start download").click()
+            await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
+    assert contents(node.downloads / "series") == contents(series, "Season 5/*.mkv")
+
+
+async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series: Path, tmp_path: Path) -> None:
+    async def run(*arguments: str) -> str:
+        ran = await ariacluster(*arguments, url=f"http://{node.address}")
+        assert ran.code == 0, ran
+        return ran.out
+
+    async def waiting() -> list[str]:
+        return [task["id"] for task in (await node.get("/tasks"))[1] if task["file_choice"] == "ready"]
+
+    async with swarm(series, tmp_path / "swarm", hybrid=True) as seeded:
+        await run("add", "--choose-files", seeded.url)
+        [task] = await until(waiting, "the files are known", timeout=30)
+        rows = [line.split() for line in (await run("task", "show", task)).splitlines() if "[x]" in line]
+        assert len(rows) == 130
+        [number] = (row[0] for row in rows if row[-1].endswith("S5E13.mkv"))
+        await run("task", "edit", task, "--option", f"select-file={number}")
+        await run("task", "resume", task)
+        await run("task", "watch", task)
+    assert contents(node.downloads / "series") == contents(series, "*/S5E13.mkv")
 
 
 async def test_pasted_downloads_can_be_edited_and_found(watched: Watched, node: Node) -> None:

@@ -48,7 +48,15 @@ async def test_pages_are_accessible_and_free_of_errors(
     await cluster.record_a_year()
     await cluster.site.update(cluster.nodes[1].me.name, address="127.0.0.1", ui_port=8080)  # for a link to its web app
     async with webapp(tmp_path, cluster.url) as (url, _), visiting(browser, url, theme=theme, phone=phone) as watched:
-        for path in ("/", "/nodes", f"/nodes/{cluster.nodes[0].me.id}", "/activity", "/statistics", "/settings"):
+        for path in (
+            "/",
+            "/nodes",
+            f"/nodes/{cluster.nodes[0].me.id}",
+            "/activity",
+            "/statistics",
+            "/connect",
+            "/settings",
+        ):
             page = await watched.open(path)
             await expect(page.locator("h1")).to_be_visible()
             await page.wait_for_timeout(300)

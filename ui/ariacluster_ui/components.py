@@ -78,7 +78,7 @@ class FileList(VueComponent, script="files/files_page"):
 
 
 class TaskDetail(VueComponent, script="task_page/task_page"):
-    """The page of one download. Emits `ready`, `action`, and `choose` for the files of a torrent.
+    """The page of one download. Emits `ready`, `action`, `choose` for the files of a torrent, and `start` with `files`.
     Receives `task`, `task_live`, `task_history` and `task_removed`.
     `icons`: by action."""
 
@@ -92,6 +92,11 @@ class Activity(VueComponent, script="activity/activity_page"):
 
 class Statistics(VueComponent, script="statistics/statistics_page"):
     """Bytes per day, and data caps. The view is in the URL (`by`, `span`). Emits `load`, receives `statistics`."""
+
+
+class ConnectProgram(VueComponent, script="connect/connect_page"):
+    """The values for the aria2 client in the URL (`program`). Emits `load`, `seeding`, and `token` with a name for it.
+    Receives `client_setup`."""
 
 
 class AccessSettings(VueComponent, script="settings/access"):

@@ -17,8 +17,8 @@ from ariacluster_ui.i18n import t
 
 MAX_AGE_S = 1800.0
 
-MAX_SELECTABLE_FILES = 2000
-"""Files that are listed in the dialog; longer lists are slow, and nobody ticks that many."""
+MAX_SELECTABLE_FILES = 10_000
+"""Files that are listed in the dialog. The list stays in memory with the upload."""
 
 MAX_UPLOADS = 2000
 """Limit for all visitors together. Small files take more memory than their bytes."""

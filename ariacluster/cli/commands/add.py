@@ -25,6 +25,7 @@ from ariacluster.cli.task_options import ARGUMENTS, node_on_this_machine, parse_
 from ariacluster.cli.task_view import locations
 from ariacluster.client.client import NodeClient
 from ariacluster.domain.errors import AriaClusterError, Duplicate, InvalidInput
+from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.pasted_links import find_links
 from ariacluster.domain.task import DEFAULT_PRIORITY, HERE, MAX_DOCUMENT, PRIORITIES
 from ariacluster.protocol.input_file import InputEntry, parse
@@ -156,6 +157,13 @@ async def add(
         ),
     ] = None,
     paused: Annotated[bool, typer.Option("--paused", help="Add the task paused.")] = False,
+    choose_files: Annotated[
+        bool,
+        typer.Option(
+            "--choose-files",
+            help="Pause a torrent or magnet link as soon as its files are known. `task show` then lists them.",
+        ),
+    ] = False,
     force: Annotated[bool, typer.Option("--force", help="Add it even if it is already in the list.")] = False,
     watch: Annotated[
         bool,
@@ -190,6 +198,8 @@ async def add(
     requests = requests_for_urls(urls or [], mirror or [], common)
     if input_file is not None:
         requests.extend(requests_from_file(input_file, common))
+    if choose_files:
+        requests = [item._replace(task=_paused_for_choice(item.task)) for item in requests]
     if not requests and input_file is None:
         raise typer.BadParameter("Give a URL or a .torrent file, or a list with `--input-file`.", param_hint="URL")
     if len(requests) > 1 and (out is not None or checksum is not None):
@@ -209,7 +219,16 @@ async def add(
             return await watch_tasks(invocation, client, added.tasks) or added.code
     if output.format == "json":
         output.document(added.tasks)
+    elif choose_files and added.code == ExitCode.DONE:
+        task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
+        output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
     return added.code
+
+
+def _paused_for_choice(task: TaskCreate) -> TaskCreate:
+    if task.torrent:  # its files are known already
+        return msgspec.structs.replace(task, paused=True)
+    return msgspec.structs.replace(task, options=task.options | {PAUSE_METADATA: "true"})
 
 
 async def submit(

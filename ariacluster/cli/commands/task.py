@@ -122,6 +122,7 @@ async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
     """Show all details of a task.
 
     Its state and what it waits for, its copies and transfers, the downloaded pieces, and past errors.
+    For a paused torrent, all its files with their numbers for the option `select-file`.
     """
     async with invocation.client() as client:
         found = await client.task(task)
@@ -134,8 +135,8 @@ async def show(invocation: Invocation, task: task_actions.TaskArgument) -> None:
 
 
 async def _live_details(client: NodeClient, task: TaskResource) -> LiveResource | None:
-    """Return what aria2 reports about a running download; None if that is not available."""
-    if task.status != "downloading":
+    """Return the details of a running download, or the files of a paused one; None if that is not available."""
+    if task.status not in ("downloading", "paused"):
         return None
     try:
         return await client.task_details(task.id)

@@ -13,6 +13,7 @@ from ariacluster.protocol.browser_headers import SECURITY_HEADERS
 from ariacluster_node.api import (
     authorization,
     client_limits,
+    clients,
     cluster,
     health,
     history,
@@ -26,7 +27,7 @@ from ariacluster_node.api.peers import refuse_strangers
 from ariacluster_node.api.request_parsing import MAX_BODY_BYTES
 from ariacluster_node.api.responses import error_response
 from ariacluster_node.api.route_declarations import needs
-from ariacluster_node.api.security import RequestGuard
+from ariacluster_node.api.security import GUARD, RequestGuard
 from ariacluster_node.api.services import SERVICES, STALE_READ, Services
 from ariacluster_node.system.concurrency import thread_slot
 
@@ -35,12 +36,12 @@ log = structlog.get_logger()
 
 def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Application:
     """Return the application with the routes that need only `services`. The wiring adds the others."""
-    check = (guard or RequestGuard()).check
+    guard = guard or RequestGuard()
 
     @web.middleware
     async def guard_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         await refuse_strangers(request)
-        check(request)
+        guard.check(request)
         thread_slot.set(partial(client_limits.thread_of, request))
         try:
             return await client_limits.send_counted(request, await handler(request))
@@ -52,10 +53,11 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
         client_max_size=MAX_BODY_BYTES,
     )
     app[SERVICES] = services
+    app[GUARD] = guard
     client_limits.add_to(app)
     authorization.add_to(app)
     app.on_response_prepare.append(_add_headers)
-    for module in (tasks, nodes, settings, cluster, lock, history, openapi, health):
+    for module in (tasks, nodes, settings, clients, cluster, lock, history, openapi, health):
         app.add_routes(module.routes)
     app.router.add_get("/", start_page)
     return app

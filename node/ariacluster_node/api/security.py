@@ -39,8 +39,8 @@ class RequestGuard:
     ) -> None:
         self._hosts = hosts or host_check.KnownHosts()
         self._admission = admission or Admission()
-        self._rpc_port = rpc_port
-        self._has_rpc_secret = has_rpc_secret
+        self.rpc_port = rpc_port
+        self.has_rpc_secret = has_rpc_secret
 
     def check(self, request: web.Request) -> None:
         """Raise `Forbidden`, `NotFound` or, for a compressed body, `UnsupportedMediaType`."""
@@ -64,14 +64,14 @@ class RequestGuard:
     def _check_port(self, request: web.Request) -> None:
         # A connection that the client has already closed has no address, and may have come to either port.
         address = request.get_extra_info("sockname")
-        if self._rpc_port and (not address or address[1] == self._rpc_port):
+        if self.rpc_port and (not address or address[1] == self.rpc_port):
             raise NotFound("request.path", path=request.path)
 
     def _check_origin(self, request: web.Request, *, is_rpc: bool) -> None:
         if OUTGOING in request.headers and (request.method not in SAFE_METHODS or "Origin" in request.headers):
             raise Forbidden("security.outgoing", field=OUTGOING)
         # A call that needs a secret is safe from DNS rebinding, so its client may use any name, such as that of a container.
-        needs_secret = is_rpc and (self._has_rpc_secret or request.app[SERVICES].authenticator.lock is not None)
+        needs_secret = is_rpc and (self.has_rpc_secret or request.app[SERVICES].authenticator.lock is not None)
         host, fetch_site = (
             self._host(request, may_be_unknown=needs_secret),
             request.headers.get("Sec-Fetch-Site", "none"),
@@ -94,3 +94,6 @@ class RequestGuard:
             name = host_check.strip_port(hosts[0])[:80]
             raise Forbidden("request.host", name=repr(name), field="Host")
         return hosts[0]
+
+
+GUARD: web.AppKey[RequestGuard] = web.AppKey("guard", RequestGuard)

@@ -3,6 +3,7 @@
 import re
 from datetime import UTC, datetime
 
+from ariacluster.domain.file_selection import PAUSE_METADATA
 from ariacluster.domain.file_types import file_type
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster.domain.task import Failure, FailureKind, FileEntry, Task, TaskSpec, TaskState, name_of
@@ -84,6 +85,7 @@ def task_resource(
         deliver_to_name=task.spec.deliver_to and names.get(task.spec.deliver_to, task.spec.deliver_to),
         file_type=file_type(task),
         source=task.source or None,
+        file_choice=_file_choice(task),
         needs_link=_needs_link(task),
         can_keep=can_keep(task),
         login_host=_login_host(task),
@@ -91,6 +93,18 @@ def task_resource(
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
     )
+
+
+def _file_choice(task: Task) -> str | None:
+    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document:
+        return None
+    if task.torrent:
+        has_started = task.checkpoint is not None and task.checkpoint.completed > 0
+        return "ready" if task.state is TaskState.PAUSED and not has_started else None
+    # Any link may have the option, and most others lead to a plain file.
+    is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
+    is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
+    return "fetching" if is_torrent and is_active else None
 
 
 def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:

@@ -44,7 +44,7 @@ DOWNLOADS = PUBLIC | {
     "POST /tasks/import", "GET /tasks/{id}", "PATCH /tasks/{id}", "DELETE /tasks/{id}", "GET /tasks/{id}/live",
     "GET /tasks/{id}/files", "GET /tasks/{id}/files/{index}", "GET /tasks/{id}/archive", "POST /tasks/{id}/copy",
     "POST /tasks/{id}/share", "DELETE /tasks/{id}/share", "POST /tasks/{id}/move", "POST /tasks/{id}/relink",
-    "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}",
+    "POST /tasks/{id}/keep", "POST /tasks/{id}/trust", "POST /tasks/{id}/{action}", "GET /clients",
 }  # fmt: skip
 OWNER_ONLY = {"GET /cluster/lock", "POST /cluster/lock"}
 

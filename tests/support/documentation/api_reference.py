@@ -75,6 +75,14 @@ Headers and passwords are stored encrypted. Responses only list their names, in 
 To change a task, send the new values with `PATCH /tasks/{{id}}`; `null` removes a value (RFC 7396). The first characters of an
 id are enough if no other task has them, except in the URLs of files and archives.
 
+## Choose the files of a torrent
+
+1. Add a magnet link or a link to a torrent, and set `pause-metadata` to `true` in its `options`.
+2. Wait until the task's `file_choice` is `ready`. It is now paused, and has downloaded no content.
+3. `GET /tasks/ID/live` lists its `files`, each with its `number`.
+4. `PATCH /tasks/ID` with the numbers, such as `1,3-5`, as `select-file` in `options`.
+5. `POST /tasks/ID/resume` starts it.
+
 ## Finished files
 
 A task is `delivering` until its files are on the nodes that `deliver_to` names. Only then is it `completed`, and only then does

@@ -59,7 +59,7 @@ class TestRows:
 
     def test_long_file_list_is_cut(self) -> None:
         files = [LiveFile(path=str(n), length=2, completed=1) for n in range(500)]
-        row = live_row(LiveResource(id="a", running=True, files=files))
+        row = live_row(LiveResource(id="a", running=True, files=files, file_count=500))
         assert (len(row["files"]), row["file_count"]) == (MAX_FILES, 500)
         assert row["files"][0] == ["0", 2, 1, True]
 

@@ -1,5 +1,6 @@
 """Actions on a locked cluster: create and revoke tokens, and unlock it."""
 
+from collections.abc import Awaitable, Callable
 from typing import Any, get_args
 
 from ariacluster.protocol.access import Scope
@@ -18,7 +19,7 @@ class AccessActions:
         self._layout = layout
         self._settings = settings
         settings.on("load", self._load_tokens)
-        settings.on("create", self._create_token)
+        settings.on("create", lambda: open_token_dialog(layout, self._load_tokens))
         settings.on("revoke", lambda event: self._revoke_token(str(event.args)))
         settings.on("unlock", self._unlock)
 
@@ -28,26 +29,6 @@ class AccessActions:
                 {"name": token.name, "scope": token.scope, "created": token.created_at.timestamp()}
                 for token in await self._layout.store.client.tokens()
             ]
-
-    def _create_token(self) -> None:
-        async def submit(values: dict[str, Any]) -> None:
-            name = str(values.get("name", "")).strip()
-            scope: Scope = "admin" if values.get("scope") == "admin" else "downloads"
-            created = await self._layout.store.client.create_token(name, scope)
-            await self._load_tokens()
-            open_dialog(
-                t("token_list.created", name=name),
-                t("token_list.created_text"),
-                warnings=[t("token_list.shown_once")],
-                fields=[copy_field("token", t("token_list.copy"), created.token)],
-            )
-
-        scopes = [(scope, t(f"token_list.scope.{scope}"), t(f"token_list.scope.{scope}.text")) for scope in SCOPES]
-        fields = [
-            text_field("name", t("token_list.name"), help=t("token_list.name_help"), placeholder="sonarr"),
-            radio_field("scope", t("token_list.scope"), "downloads", scopes),
-        ]
-        open_dialog(t("token_list.create"), action=t("token_list.create"), submit=submit, fields=fields)
 
     def _revoke_token(self, name: str) -> None:
         async def submit(_: object) -> None:
@@ -68,3 +49,26 @@ class AccessActions:
 
         heading, text = t("account.unlock_title"), t("account.unlock_text")
         open_dialog(heading, text, action=t("account.unlock"), submit=submit, danger=True)
+
+
+def open_token_dialog(layout: Layout, on_created: Callable[[], Awaitable[None]], suggested_name: str = "") -> None:
+    """Ask for a name and a scope, and show the new token."""
+
+    async def submit(values: dict[str, Any]) -> None:
+        name = str(values.get("name", "")).strip()
+        scope: Scope = "admin" if values.get("scope") == "admin" else "downloads"
+        created = await layout.store.client.create_token(name, scope)
+        await on_created()
+        open_dialog(
+            t("token_list.created", name=name),
+            t("token_list.created_text"),
+            warnings=[t("token_list.shown_once")],
+            fields=[copy_field("token", t("token_list.copy"), created.token)],
+        )
+
+    scopes = [(scope, t(f"token_list.scope.{scope}"), t(f"token_list.scope.{scope}.text")) for scope in SCOPES]
+    fields = [
+        text_field("name", t("token_list.name"), suggested_name, help=t("token_list.name_help"), placeholder="sonarr"),
+        radio_field("scope", t("token_list.scope"), "downloads", scopes),
+    ]
+    open_dialog(t("token_list.create"), action=t("token_list.create"), submit=submit, fields=fields)

@@ -3,10 +3,11 @@
 from typing import Any
 
 import msgspec
+from nicegui import ui
 
 from ariacluster.domain.aria2_options import TRUSTED_HOSTS
 from ariacluster.domain.errors import AriaClusterError, InvalidInput
-from ariacluster.domain.file_selection import format_ranges
+from ariacluster.domain.file_selection import PAUSE_METADATA, format_ranges
 from ariacluster.domain.task import DEFAULT_PRIORITY
 from ariacluster.protocol.requests import TaskCreate, TaskFilter
 from ariacluster.protocol.resources import BatchItem
@@ -54,8 +55,10 @@ class AddDialog:
         added: list[str] = []
         rejected: dict[str, BatchItem] = {}
         remaining = ""
+        pause = {PAUSE_METADATA: "true"} if form.get("values", {}).get("choose_files") else {}
         if text.strip():
-            result = await client.submit_list(text, options, key=key and f"{key}-list")
+            for_links = msgspec.structs.replace(options, options=options.options | pause)
+            result = await client.submit_list(text, for_links, key=key and f"{key}-list")
             added += [item.id for item in result.results if item.id]
             bad = {item.line: item for item in result.results if item.problem is not None}
             lines = text.split("\n")
@@ -63,7 +66,9 @@ class AddDialog:
             remaining = rejected_text(text, bad)
         files = {token: self._uploads.get(token) for token in tokens}
         for token, file in files.items():
-            selected = format_ranges(map(int, form.get("selections", {}).get(token, [])))
+            selected = format_ranges(
+                map(int, form.get("selections", {}).get(token, [])), (row[0] for row in file.files)
+            )
             chosen = {"select-file": selected} if selected else {}
             task = msgspec.structs.replace(
                 options, **{file.kind: to_base64(file.data)}, options=options.options | chosen
@@ -76,6 +81,8 @@ class AddDialog:
             else:
                 rejected[file.name] = item
         self._report(added, rejected, remaining)
+        if pause and added and not rejected:
+            ui.navigate.to(f"/tasks/{added[0]}" if len(added) == 1 else "/tasks")
 
     def _report(self, added: list[str], rejected: dict[str, BatchItem], remaining: str) -> None:
         rows = rejected_rows(rejected)

@@ -1,17 +1,17 @@
 """Dialogs for actions on one or many downloads: move, copy, share, new link, trusted hosts, edit, delivery."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
 import segno
 
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_selection import SELECT_FILE, format_ranges
+from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task import PRIORITIES
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
-from ariacluster.protocol.resources import LiveFile, TaskResource
+from ariacluster.protocol.resources import LiveResource, TaskResource
 from ariacluster.units import DAY, HOUR, format_size
 from ariacluster_ui.actions.confirm_and_undo import OneTask, TaskActions
 from ariacluster_ui.dialog import (
@@ -28,7 +28,7 @@ from ariacluster_ui.i18n import t
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
 from ariacluster_ui.presenters.task_limits import DOWNLOAD_LIMIT, LIMITS, limit_text, parse_limits
-from ariacluster_ui.presenters.tasks import with_selection
+from ariacluster_ui.presenters.tasks import file_list_warnings
 
 LINK_LIFETIMES = {"hour": HOUR, "day": DAY, "week": 7 * DAY}
 """Seconds for which a shared link can work."""
@@ -189,19 +189,32 @@ class TaskDialogs(TaskActions):
         ]
         open_dialog(t("task.do.edit_delivery"), t("task.delivery.text"), action=t("save"), submit=submit, fields=fields)
 
-    def choose_files(self, files: Sequence[LiveFile]) -> None:
+    def choose_files(self, live: LiveResource) -> None:
         """Change which files of a torrent are downloaded."""
-        if (task := self._current_task()) is None:
+        if (task := self._current_task()) is None or not live.files:
             return
 
         async def submit(values: dict[str, Any]) -> None:
-            if not (numbers := [int(number) for number in values.get("files", [])]):
-                raise InvalidInput("task.choose_files.none", field="files")
-            patch = TaskPatch(options={SELECT_FILE: format_ranges(numbers) if len(numbers) < len(files) else None})
-            await self._finish(self._layout.store.client.edit(task.id, patch), t("task.done.edit", name=task.name))
+            await self._finish(self._select_files(task, live, values), t("task.done.edit", name=task.name))
 
-        fields = [files_field("files", with_selection(files, task))]
-        open_dialog(t("task.choose_files"), t("task.choose_files.text"), action=t("save"), submit=submit, fields=fields)
+        heading, text, fields = t("task.choose_files"), t("task.choose_files.text"), [files_field("files", live.files)]
+        open_dialog(heading, text, action=t("save"), submit=submit, fields=fields, warnings=file_list_warnings(live))
+
+    async def start_with_files(self, live: LiveResource, values: dict[str, Any]) -> None:
+        """Start a torrent that waits for the choice of its files."""
+        if (task := self._current_task()) is not None and task.file_choice:
+            with self._layout.showing_errors():
+                await self._select_files(task, live, values)
+                await self.run("resume", OneTask(task))
+
+    async def _select_files(self, task: TaskResource, live: LiveResource, values: dict[str, Any]) -> None:
+        numbers, offered = set(map(int, values.get("files", []))), [file.number for file in live.files]
+        if not (ranges := format_ranges(numbers, offered)):
+            raise InvalidInput("task.choose_files.none", field="files")
+        # Without the option, a magnet link's own selection would apply again.
+        is_default = numbers.issuperset(offered) and not selection_of(task.urls)
+        patch = TaskPatch(options={SELECT_FILE: None if is_default else ranges, PAUSE_METADATA: None})
+        await self._layout.store.client.edit(task.id, patch)
 
     async def _finish(self, request: Awaitable[Any], text: str) -> None:
         await request

@@ -8,14 +8,15 @@ import msgspec
 from nicegui import ui
 
 from ariacluster.domain.errors import AriaClusterError, NotFound
-from ariacluster.protocol.resources import LiveFile, TaskResource
+from ariacluster.protocol.resources import LiveResource, TaskResource
 from ariacluster_ui.actions.task_dialogs import TaskDialogs
 from ariacluster_ui.components import EmptyState, TaskDetail
+from ariacluster_ui.dialog import files_field
 from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.activity import event_row
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
-from ariacluster_ui.presenters.tasks import detail_row, live_row, with_selection
+from ariacluster_ui.presenters.tasks import detail_row, file_list_warnings, live_row
 from ariacluster_ui.store import LatestTasks
 
 REFRESH_S = 2.0
@@ -42,8 +43,7 @@ class TaskPage:
         self._last_event_seq: int | None = None
         """Number of the latest history entry that was sent."""
         self._details_version: object = None
-        self._files: list[LiveFile] = []
-        """The last known files. Nodes know those of a magnet link only while it runs."""
+        self._live = LiveResource(id=ref, running=False)
         known = layout.store.tasks.get(ref)
         if known is not None:
             self._tasks.replace([known])
@@ -54,7 +54,8 @@ class TaskPage:
         self._detail = TaskDetail(icons={name: action.icon for name, action in ACTIONS.items()})
         self._detail.on("ready", self._send_all)
         self._detail.on("action", self._run_action)
-        self._detail.on("choose", lambda: self._dialogs.choose_files(self._files))
+        self._detail.on("choose", lambda: self._dialogs.choose_files(self._live))
+        self._detail.on("start", lambda event: self._dialogs.start_with_files(self._live, event.args))
         self._placeholder = ui.element("div")
         ui.timer(0, self._load, once=True)
         ui.timer(REFRESH_S, self._refresh)
@@ -99,6 +100,7 @@ class TaskPage:
                 ui.navigate.to("/tasks")
             else:
                 self._send_task()
+                await self._refresh()
 
     def _changes(self) -> str | None:
         """Called once per second: return the task if it has changed."""
@@ -133,13 +135,15 @@ class TaskPage:
 
     async def _send_details(self, task: TaskResource) -> None:
         runs = task.status == "downloading" or task.seeding == "active"
-        version = (task.status, task.seeding, task.dir, task.options)
+        version = (task.status, task.seeding, task.dir, task.options, task.file_choice)
         if not runs and version == self._details_version:
             return
-        live = await self._layout.store.client.task_details(task.id)
+        live = self._live = await self._layout.store.client.task_details(task.id)
         self._details_version = version
-        self._files = live.files or with_selection(self._files, task)
-        self._layout.send({"type": "task_live", "row": live_row(msgspec.structs.replace(live, files=self._files))})
+        row = live_row(live)
+        if task.file_choice == "ready" and live.files:
+            row["choice"] = {**files_field("files", live.files), "warnings": file_list_warnings(live)}
+        self._layout.send({"type": "task_live", "row": row})
 
     async def _send_history(self, task: TaskResource) -> None:
         newest = max(

@@ -1,16 +1,13 @@
 """Downloads as rows: short ones for the dashboard, longer ones for the list, and all details for the page of one download."""
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
-from msgspec.structs import replace
-
-from ariacluster.domain.file_selection import selected_numbers
 from ariacluster.domain.member import host_port
-from ariacluster.protocol.resources import LiveFile, LiveResource, LocationResource, TaskResource, TransferResource
-from ariacluster.protocol.routes import MAX_LIVE_FILES, SORTS
-from ariacluster_ui.i18n import message_or_text
+from ariacluster.protocol.resources import LiveResource, LocationResource, TaskResource, TransferResource
+from ariacluster.protocol.routes import SORTS
+from ariacluster_ui.i18n import message_or_text, t
 from ariacluster_ui.presenters.allowed_actions import allowed_actions
 from ariacluster_ui.presenters.task_limits import LIMITS, limit_text
 
@@ -87,6 +84,8 @@ def list_row(task: TaskResource) -> dict[str, Any]:
     stored = task.status == "completed" and not task.reason_code.startswith(FILE_REASON_PREFIXES)
     chosen = stored or task.reason_code.startswith(("placement.", *TRANSFER_PROGRESS))
     reason = "" if chosen else message_or_text(task.reason_code, task.error_message or task.reason)
+    if task.file_choice == "ready" or (task.file_choice and not reason):
+        reason = f"task.choice.{task.file_choice}"
     if task.reason_code.startswith("copy.waiting ") and task.transfers:  # the row already names the node
         blocked = max(task.transfers, key=lambda transfer: transfer.reachable)
         reason = message_or_text(blocked.reason_code, blocked.reason)
@@ -124,6 +123,7 @@ def detail_row(task: TaskResource) -> dict[str, Any]:
         "wanted_copies": task.copies,
         "deliver_to": task.deliver_to,
         "advice": _advice(task),
+        "file_choice": task.file_choice,
         "connections": task.connections,
         "attempt": task.attempt,
         "max_attempts": task.max_attempts,
@@ -182,12 +182,12 @@ def live_row(live: LiveResource) -> dict[str, Any]:
         "pieces": live.piece_count,
         "piece_length": live.piece_length,
         "files": [[file.path, file.length, file.completed, file.selected] for file in live.files[:MAX_FILES]],
-        "file_count": len(live.files),
+        "file_count": live.file_count,
         "peers": [
             [host_port(peer.address, peer.port), peer.seeder, peer.speed, peer.upload_speed] for peer in live.peers
         ],
         "trackers": live.trackers,
-        "selectable": 1 < len(live.files) < MAX_LIVE_FILES and live.files[0].number > 0,
+        "selectable": len(live.files) > 1 and live.files[0].number > 0,
         "seeders": live.seeders,
         "up": live.upload_speed,
         "uploaded": live.uploaded,
@@ -195,10 +195,9 @@ def live_row(live: LiveResource) -> dict[str, Any]:
     }
 
 
-def with_selection(files: Sequence[LiveFile], task: TaskResource) -> list[LiveFile]:
-    """Return the files as the task selects them now."""
-    selected = selected_numbers(task.options, max((file.number for file in files), default=0))
-    return [replace(file, selected=not file.number or file.number in selected) for file in files]
+def file_list_warnings(live: LiveResource) -> list[str]:
+    """Return a warning if the torrent has more files than the node has listed."""
+    return [t("task.choose_files.cut", n=len(live.files))] if live.file_count > len(live.files) else []
 
 
 def piece_cells(pieces: str, count: int) -> str:

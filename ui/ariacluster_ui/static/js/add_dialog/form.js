@@ -24,6 +24,7 @@ const DEFAULTS = {
   checksum: "",
   not_before: "",
   paused: false,
+  choose_files: false,
 };
 const ALWAYS_VISIBLE = [null, undefined, "text", "node", "priority", "paused"]; // fields outside "More options"
 const PRIORITIES = ["low", "normal", "high", "urgent"];
@@ -101,6 +102,10 @@ export default {
     },
     submitLabel() {
       return this.count > 1 ? t("add.action_many", { n: this.count }) : t("add.action");
+    },
+    // Any link may lead to a torrent, so "More options" always has the choice.
+    offersFileChoice() {
+      return /magnet:|torrent/i.test(this.text) || this.moreOptions || this.values.choose_files;
     },
     hasDuplicates() {
       return this.rejected.some((row) => row.code === "duplicate");
@@ -215,8 +220,10 @@ export default {
       }
     },
     isPartial,
-    wantedSize: (upload) =>
-      upload.files.reduce((sum, [number, , length]) => sum + (upload.wanted.includes(number) ? length : 0), 0),
+    wantedSize(upload) {
+      const wanted = new Set(upload.wanted);
+      return upload.files.reduce((sum, [number, , length]) => sum + (wanted.has(number) ? length : 0), 0);
+    },
     async upload(file) {
       this.files.push({ name: file.name, token: null, size: 0, kind: "", error: "", files: [], wanted: [] });
       const row = this.files.at(-1);
@@ -306,6 +313,7 @@ export default {
           <span v-if="check.invalid" class="ac-pill ac-tone-error">{{ t('add.n_invalid', {n: check.invalid}) }}</span></template>
         <small v-else class="ac-faint">{{ t('add.help') }}</small></div>
       <ul v-if="check && check.lines.length && text.trim()" class="ac-add-invalid" tabindex="0" :aria-label="t('add.n_invalid', {n: check.invalid})"><li v-for="w in check.lines" :key="w.line"><span class="ac-num">{{ w.line }}</span><bdi class="ac-mono ac-truncate" :title="w.text">{{ w.text }}</bdi><small>{{ w.reason }}</small></li></ul>
+      <label v-if="offersFileChoice" class="ac-check"><input type="checkbox" v-model="values.choose_files" name="choose_files"><span>{{ t('add.choose_first') }}<small class="ac-muted">{{ t('add.choose_first_help') }}</small></span></label>
       <label class="ac-drop"><Icon name="file-up"/><span>{{ t('add.files') }} <u>{{ t('add.choose_files') }}</u></span><input type="file" multiple accept=".torrent,.metalink,.meta4,.txt" class="ac-visually-hidden" @change="selectFiles"></label>
       <ul v-if="files.length" class="ac-add-files"><li v-for="(f, i) in files" :key="i"><Icon :name="f.kind === 'torrent' ? 'magnet' : 'file-down'"/><bdi class="ac-truncate">{{ f.name }}</bdi><small v-if="f.error" class="ac-danger">{{ f.error }}</small><small v-else class="ac-faint">{{ f.token ? (f.size ? size(isPartial(f) ? wantedSize(f) : f.size) : t('kind.' + f.kind)) : t('add.uploading') }}</small><button type="button" class="ac-icon-button" :aria-label="t('add.discard_file', {name: f.name})" @click="files.splice(i, 1)"><Icon name="x"/></button>
         <details v-if="f.files.length"><summary>{{ t('add.torrent_files', {wanted: f.wanted.length, n: f.files.length}) }}</summary>

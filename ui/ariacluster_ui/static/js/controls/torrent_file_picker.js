@@ -1,30 +1,91 @@
-// Checkboxes for the files of a torrent. `files`: [number, path, bytes] of each; the model has the selected numbers.
-import { format, t } from "ariacluster";
+// Checkboxes for the files and folders of a torrent. `files`: [number, path, bytes] of each; the model has the selected numbers.
+import { Icon, format, t } from "ariacluster";
+
+const FEW_FILES = 12; // up to this number, folders start open and there is no search
+const PAGE_ROWS = 200; // thousands of rows would make every click slow
+const MAX_INDENT = 6;
+
+// Return the files and folders directly in one folder, whose path has `start` characters. Paths of folders end with "/".
+function entriesOf(files, start, depth) {
+  const entries = new Map();
+  for (const file of files) {
+    const path = file[1].slice(0, file[1].indexOf("/", start) + 1 || undefined);
+    if (!entries.has(path)) entries.set(path, { path, start, depth, isFolder: path.endsWith("/"), files: [] });
+    entries.get(path).files.push(file);
+  }
+  return [...entries.values()];
+}
 
 export const FileChoice = {
+  components: { Icon },
   props: { files: Array, modelValue: Array },
   emits: ["update:modelValue"],
+  data: () => ({ search: "", toggled: new Set(), limit: PAGE_ROWS }),
   computed: {
-    selected() {
-      return new Set(this.modelValue);
+    selected: ({ modelValue }) => new Set(modelValue),
+    many: ({ files }) => files.length > FEW_FILES,
+    // The length of the folders that all paths begin with, which are not shown.
+    start() {
+      let common = this.files[0][1].replace(/[^/]+$/, "");
+      for (const [, path] of this.files) while (!path.startsWith(common)) common = common.replace(/[^/]*\/$/, "");
+      return common.length;
     },
-    all() {
-      return this.selected.size === this.files.length;
+    matches() {
+      const words = this.search.toLowerCase().split(" ");
+      return this.files.filter(([, path]) => words.every((word) => path.slice(this.start).toLowerCase().includes(word)));
+    },
+    // One more than `limit` if there are more.
+    rows() {
+      const rows = [];
+      let waiting = entriesOf(this.matches, this.start, 0);
+      while (waiting.length && rows.length <= this.limit) {
+        const entry = waiting.shift();
+        const open = entry.isFolder && this.toggled.has(entry.path) === (this.many && !this.search);
+        rows.push({ ...entry, open, name: entry.path.slice(entry.start).replace("/", "") });
+        if (open) waiting = entriesOf(entry.files, entry.path.length, Math.min(entry.depth + 1, MAX_INDENT)).concat(waiting);
+      }
+      return rows;
+    },
+    summary() {
+      const wanted = this.files.filter(([number]) => this.selected.has(number));
+      return t("picker.summary", { wanted: format.count(wanted.length), n: this.files.length, size: this.size(wanted) });
+    },
+  },
+  watch: {
+    search() {
+      this.toggled.clear();
+      this.limit = PAGE_ROWS;
     },
   },
   methods: {
     t,
-    size: format.size,
-    select(isWanted) {
-      this.$emit("update:modelValue", this.files.map(([number]) => number).filter(isWanted));
+    size: (files) => format.size(files.reduce((sum, [, , length]) => sum + length, 0)),
+    checkbox(files) {
+      const count = files.filter(([number]) => this.selected.has(number)).length;
+      return { checked: count > 0 && count === files.length, indeterminate: count > 0 && count < files.length };
     },
-    toggle(number) {
-      this.select((one) => this.selected.has(one) !== (one === number));
+    select(files, event) {
+      const selected = new Set(this.selected);
+      for (const [number] of files) selected[event.target.checked ? "add" : "delete"](number);
+      this.$emit("update:modelValue", [...selected]);
+    },
+    toggleFolder(path) {
+      if (!this.toggled.delete(path)) this.toggled.add(path);
+    },
+    showMore() {
+      this.limit += PAGE_ROWS;
     },
   },
   template: `
 <div class="ac-file-choice">
-  <label class="ac-check"><input type="checkbox" :checked="all" :indeterminate.prop="!all && selected.size > 0" @change="select(() => !all)"><b>{{ t('add.all_files') }}</b></label>
-  <label v-for="[number, path, length] in files" :key="number" class="ac-check"><input type="checkbox" :checked="selected.has(number)" @change="toggle(number)"><bdi class="ac-truncate" :title="path">{{ path }}</bdi><small class="ac-muted ac-num">{{ size(length) }}</small></label>
+  <input v-if="many" v-model.trim="search" type="search" class="ac-input" :placeholder="t('picker.search')" :aria-label="t('picker.search')" @keydown.enter.prevent>
+  <div class="ac-file-choice-row"><label class="ac-check"><input type="checkbox" v-bind="checkbox(matches)" :disabled="!matches.length" @change="select(matches, $event)"><b>{{ search ? t('picker.matches', {n: matches.length}) : t('add.all_files') }}</b></label><small class="ac-muted ac-num" aria-live="polite">{{ summary }}</small></div>
+  <div class="ac-file-choice-list">
+    <div v-for="row in rows.slice(0, limit)" :key="row.path" class="ac-file-choice-row" :style="{paddingInlineStart: row.depth * 26 + 'px'}">
+      <template v-if="row.isFolder"><input type="checkbox" v-bind="checkbox(row.files)" :aria-label="row.name" @change="select(row.files, $event)">
+        <button type="button" :aria-expanded="row.open ? 'true' : 'false'" @click="toggleFolder(row.path)"><Icon :name="row.open ? 'chevron-down' : 'chevron-right'"/><bdi>{{ row.name }}</bdi><small class="ac-muted ac-num">{{ t('picker.files', {n: row.files.length}) }}</small></button></template>
+      <label v-else class="ac-check"><input type="checkbox" v-bind="checkbox(row.files)" @change="select(row.files, $event)"><bdi>{{ row.name }}</bdi></label>
+      <small class="ac-muted ac-num">{{ size(row.files) }}</small></div>
+    <button v-if="rows.length > limit" type="button" class="ac-show-more" @click="showMore">{{ t('picker.more') }}</button></div>
 </div>`,
 };

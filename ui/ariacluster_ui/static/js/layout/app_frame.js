@@ -10,6 +10,7 @@ const PAGES = [
   { path: "/nodes", icon: "server", key: "nav.nodes" },
   { path: "/activity", icon: "activity", key: "nav.activity" },
   { path: "/statistics", icon: "chart", key: "nav.statistics" },
+  { path: "/connect", icon: "puzzle", key: "nav.connect" },
   { path: "/settings", icon: "settings", key: "nav.settings" },
 ];
 const PAGE_KEYS = { d: "/", t: "/tasks", n: "/nodes", a: "/activity", s: "/settings" }; // after "g"
@@ -134,7 +135,7 @@ export default {
     <a class="ac-icon-button" :href="url('/settings')" :aria-label="t('nav.settings')"><Icon name="settings"/></a>
   </div>
   <nav class="ac-bottom" :aria-label="t('nav.label')">
-    <a v-for="p in pages.slice(0, -1)" :key="p.path" :href="url(p.path)" :aria-current="isCurrent(p) ? 'page' : null">
+    <a v-for="p in pages.slice(0, -2)" :key="p.path" :href="url(p.path)" :aria-current="isCurrent(p) ? 'page' : null">
       <Icon :name="p.icon"/><span>{{ t(p.key) }}</span>
     </a>
   </nav>

@@ -52,7 +52,6 @@ export default {
   computed: {
     notifies: () => notifies.value,
     bookmarklet: () => BOOKMARKLET,
-    rpcUrl: () => `${state.nodes[state.summary.node?.id]?.api_url}/jsonrpc`,
     notifyOn: {
       get() {
         return this.form.notify_on.split(",").filter(Boolean);
@@ -149,8 +148,7 @@ export default {
       <label class="ac-check"><input type="checkbox" name="notify" :checked="notifies" :disabled="!canNotify" @change="setNotifies($event.target.checked)"><span>{{ t('notify.setting') }}<small v-if="!canNotify" class="ac-muted">{{ t('notify.insecure') }}</small></span></label></div></section>
   <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="puzzle"/><h2>{{ t('browser.title') }}</h2><p>{{ t('browser.text') }}</p></div>
     <div class="ac-section-fields"><p class="ac-field"><a class="ac-button" :href="bookmarklet" @click.prevent><Icon name="download"/>{{ t('browser.bookmarklet') }}</a> <small>{{ t('browser.bookmarklet_help') }}</small></p>
-      <p class="ac-field"><button type="button" class="ac-button" :disabled="!canNotify" @click="addMagnets"><Icon name="magnet"/>{{ t('browser.magnets') }}</button><small>{{ t('browser.magnets_help') }}</small></p>
-      <label v-if="state.summary.node" class="ac-field ac-wide-field"><span>{{ t('browser.extensions') }}</span><input class="ac-mono" readonly :value="rpcUrl" @focus="$event.target.select()"><small>{{ t('browser.extensions_help') }} {{ state.summary.mode === 'locked' ? t('browser.extensions_token') : '' }}</small></label></div></section>
+      <p class="ac-field"><button type="button" class="ac-button" :disabled="!canNotify" @click="addMagnets"><Icon name="magnet"/>{{ t('browser.magnets') }}</button><small>{{ t('browser.magnets_help') }}</small></p></div></section>
   <section class="ac-card ac-section"><div class="ac-section-head"><Icon name="info"/><h2>{{ t('settings.about') }}</h2></div>
     <dl class="ac-facts"><div><dt>{{ t('about.cluster') }}</dt><dd>{{ state.summary.cluster }}</dd></div><div><dt>{{ t('about.node') }}</dt><dd class="ac-truncate"><bdi>{{ state.summary.node?.name }}</bdi></dd></div><div><dt>{{ t('fact.version') }}</dt><dd>{{ state.summary.version }}</dd></div><div><dt>{{ t('about.voters') }}</dt><dd>{{ state.summary.voters }}</dd></div><div><dt>{{ t('about.api') }}</dt><dd class="ac-truncate ac-mono">{{ state.summary.url }}</dd></div></dl>
     <p class="ac-shortcuts-hint"><kbd>?</kbd> {{ t('shortcuts.title') }}</p></section>

@@ -16,6 +16,7 @@ import {
   url,
 } from "ariacluster";
 import { CopiesCard, awayText, downloadUrl, isViewable } from "ariacluster/files/copies.js";
+import { FirstFileChoice } from "ariacluster/task_page/first_file_choice.js";
 import { TorrentCard } from "ariacluster/task_page/peers_and_trackers.js";
 
 const VISIBLE_ACTIONS = 2; // the others are in the menu
@@ -24,9 +25,9 @@ const SPEED_POINTS = 120;
 const SAFE_LINK = /^(https?|ftp|sftp):/i;
 
 export default {
-  components: { CopiesCard, Icon, Menu, NodeChip, TorrentCard },
+  components: { CopiesCard, FirstFileChoice, Icon, Menu, NodeChip, TorrentCard },
   props: { icons: Object },
-  emits: ["action", "choose", "ready"],
+  emits: ["action", "choose", "ready", "start"],
   data: () => ({
     state,
     task: null,
@@ -48,7 +49,7 @@ export default {
       }),
       onMessage("task_live", ({ row }) => {
         const isTorrent = this.task?.info_hash || row.trackers.length || row.peers.length;
-        this.details = row;
+        this.details = Object.freeze(row); // Vue need not watch thousands of files
         this.torrent = row.running && isTorrent ? row : null;
       }),
       onMessage("task_history", ({ rows }) => {
@@ -80,14 +81,15 @@ export default {
   },
   computed: {
     live() {
-      return this.task.actions.includes("edit") ? this.details : null;
+      return this.task.file_count ? null : this.details;
     },
     chart() {
       return sparkline(this.speeds.length ? this.speeds : [this.task.speed], 600, 72);
     },
-    // Leave out the actions that the error message already offers.
+    // Leave out the actions that the error message or the choice of files already offers.
     otherActions() {
-      return this.task.actions.filter((action) => !this.task.advice?.actions.includes(action));
+      const offered = this.task.file_choice === "ready" ? ["resume"] : this.task.advice?.actions;
+      return this.task.actions.filter((action) => !offered?.includes(action));
     },
     visibleActions() {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
@@ -216,6 +218,7 @@ export default {
 <div v-if="removed" class="ac-card ac-empty"><Icon name="trash-2"/><b>{{ t('task.removed') }}</b><p>{{ t('task.removed_text') }}</p><a class="ac-button" :href="url('/tasks')">{{ t('task.all') }}</a></div>
 <div v-else-if="!task" class="ac-skeleton ac-task-skeleton"></div>
 <div v-else class="ac-task"><div class="ac-task-main">
+  <FirstFileChoice v-if="task.file_choice" :task="task" :choice="details?.choice" @start="$emit('start', $event)"/>
   <section class="ac-card ac-task-summary" :aria-label="t('task.progress')">
     <div class="ac-task-top">
       <span class="ac-tags"><span :class="'ac-pill ac-tone-' + task.tone"><Icon :name="task.icon"/>{{ t('state.' + task.status) }}</span>
@@ -243,12 +246,12 @@ export default {
       <div class="ac-pieces" role="img" :aria-label="t('task.pieces_label', {percent: Math.floor(task.percent)})"><i v-for="(c, i) in live.cells" :key="i" :class="'ac-piece-' + c"></i></div></template>
   </section>
   <CopiesCard v-if="task.copies.length" :copies="task.copies" @copy="copy"/>
-  <section class="ac-card ac-task-files"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
-    <button v-if="live?.selectable" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
+  <section class="ac-card ac-task-files"><template v-if="!task.file_choice"><div class="ac-card-head"><h2>{{ t('task.files') }}</h2><small v-if="fileCount > 1">{{ fileCount > files.length ? t('task.files_more', {shown: files.length, n: fileCount}) : count(fileCount) }}</small>
+    <button v-if="live?.selectable && task.actions.includes('edit')" type="button" class="ac-button" @click="$emit('choose')">{{ t('task.choose_files') }}</button></div>
     <ul v-if="files.length" class="ac-list"><li v-for="f in (allFiles ? files : files.slice(0, visibleRows))" :key="f.path" :class="['ac-file', !f.selected && 'ac-unselected']"><Icon name="file-down"/><a v-if="f.link && f.percent === 100" class="ac-truncate" download :href="f.link" :title="f.path"><bdi>{{ f.path }}</bdi></a><bdi v-else class="ac-truncate" :title="f.path">{{ f.path }}</bdi>
       <a v-if="f.link && isViewable(f.path)" class="ac-icon-button" target="_blank" :href="f.link + '?inline=true'" :aria-label="t('files.open') + ': ' + f.path" :title="t('files.open')"><Icon name="eye"/></a><span class="ac-num ac-muted">{{ !f.selected ? t('task.unselected') : live?.running && f.percent < 100 && f.length ? t('task.file_part', {percent: percent(f.percent), size: size(f.length)}) : f.length ? size(f.length) : '' }}</span></li></ul>
     <button v-if="files.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allFiles ? 'true' : 'false'" @click="allFiles = !allFiles">{{ allFiles ? t('task.show_fewer') : t('task.show_all', {n: files.length}) }}</button>
-    <p v-if="!files.length" class="ac-task-note">{{ t('task.files_none') }}</p>
+    <p v-if="!files.length" class="ac-task-note">{{ t('task.files_none') }}</p></template>
     <template v-if="links.length"><div class="ac-card-head"><h2>{{ t('task.links') }}</h2><small v-if="links.length > 1">{{ count(links.length) }}</small></div>
     <ul class="ac-list"><li v-for="l in (allLinks ? links : links.slice(0, visibleRows))" :key="l.link" class="ac-file"><Icon :name="l.link.startsWith('magnet:') ? 'magnet' : 'globe'"/><a v-if="isSafe(l.link)" class="ac-truncate ac-mono" :href="l.link" target="_blank" rel="noopener noreferrer" :title="l.link"><bdi>{{ l.link }}</bdi></a><bdi v-else class="ac-truncate ac-mono" :title="l.link">{{ l.link }}</bdi><span class="ac-num ac-muted">{{ l.speed ? speed(l.speed) : '' }}</span></li></ul>
     <button v-if="links.length > visibleRows" type="button" class="ac-show-more" :aria-expanded="allLinks ? 'true' : 'false'" @click="allLinks = !allLinks">{{ allLinks ? t('task.show_fewer') : t('task.show_all', {n: links.length}) }}</button></template></section>

@@ -1,0 +1,128 @@
+// The values to enter in an aria2 client, named and ordered as in its own form.
+import { Icon, copyText, onMessage, queryParams, setQuery, showToast, state, t, url } from "ariacluster";
+
+const PROGRAMS = ["sonarr", "ariang", "extension", "other"];
+const ROOT = "/downloads"; // the name of the download folder on every node
+
+// `rows`: {label, help} with a `value` to copy, a `text` to read, or `token` for the button that creates one.
+const ValueList = {
+  components: { Icon },
+  props: { rows: Array },
+  emits: ["token"],
+  methods: {
+    t,
+    async copy(text) {
+      const copied = await copyText(text);
+      showToast({ text: t(copied ? "task.copied" : "task.not_copied"), tone: copied ? "ok" : "error" });
+    },
+  },
+  template: `
+<dl class="ac-values"><div v-for="(row, i) in rows" :key="i"><dt>{{ row.label }}</dt>
+  <dd><span><code v-if="row.value" class="ac-mono">{{ row.value }}</code>
+    <button v-else-if="row.token" type="button" class="ac-button" @click="$emit('token')"><Icon name="plus"/>{{ t('token_list.create') }}</button>
+    <template v-else>{{ row.text }}</template><small v-if="row.help" class="ac-muted">{{ row.help }}</small></span>
+    <button v-if="row.value" type="button" class="ac-icon-button" :title="t('connect.copy', {name: row.label})" :aria-label="t('connect.copy', {name: row.label})" @click="copy(row.value)"><Icon name="copy"/></button></dd></div></dl>`,
+};
+
+const row = (name, value, help) => ({ label: t(`connect.field.${name}`), value: String(value), help });
+const choice = (name, text) => ({ label: t(`connect.field.${name}`), text });
+const names = (nodes) => nodes.join(", ");
+
+export default {
+  components: { Icon, ValueList },
+  emits: ["load", "seeding", "token"],
+  data: () => ({ setup: null, limits: {}, programs: PROGRAMS }),
+  created() {
+    this.unsubscribe = onMessage("client_setup", ({ setup, limits }) => Object.assign(this, { setup, limits }));
+  },
+  mounted() {
+    this.$emit("load", null);
+  },
+  unmounted() {
+    this.unsubscribe();
+  },
+  watch: {
+    version() {
+      if (state.summary.connected) this.$emit("load", null);
+    },
+  },
+  computed: {
+    version: () => [state.summary.connected, state.summary.node?.id, state.summary.access_version].join(),
+    program: () => PROGRAMS.find((name) => name === queryParams().get("program")) || PROGRAMS[0],
+    connection() {
+      const { host, port, https, secret: kind } = this.setup;
+      const urlHost = host.includes(":") ? `[${host}]` : host;
+      const address = (scheme, path) => `${scheme}${https ? "s" : ""}://${urlHost}:${port}${path}`;
+      const secret =
+        kind === "token"
+          ? { ...choice("secret"), token: true, help: this.program === "ariang" ? t("connect.admin_token") : "" }
+          : choice("secret", t(`connect.secret.${kind}`));
+      const jsonRpc = row("json_url", address("http", "/jsonrpc"));
+      return {
+        sonarr: [
+          row("host", host),
+          row("port", port),
+          row("xml_path", "/rpc"),
+          choice("ssl", t(https ? "connect.on" : "connect.off")),
+          secret,
+          row("directory", `${ROOT}/tv`, t("connect.directory_help", { path: `${ROOT}/movies` })),
+        ],
+        ariang: [
+          row("host", urlHost),
+          row("port", port),
+          row("path", "jsonrpc"),
+          choice("protocol", t(https ? "connect.wss" : "connect.ws")),
+          secret,
+        ],
+        extension: [jsonRpc, secret],
+        other: [jsonRpc, row("ws_url", address("ws", "/jsonrpc")), row("xml_url", address("http", "/rpc")), secret],
+      }[this.program];
+    },
+    // A node in a container doesn't know the address at which its ports are published.
+    otherHost({ setup }) {
+      const host = location.hostname.replace(/[[\]]/g, "");
+      return [setup.host, "localhost", "127.0.0.1", "::1"].includes(host) ? "" : host;
+    },
+    readsFiles: ({ program }) => program === "sonarr" || program === "other",
+    paths() {
+      const { host, folders, path_aliases: aliases } = this.setup;
+      const places = [
+        ...folders.map(({ path, nodes }) => [path, t("connect.on_nodes", { nodes: names(nodes) })]),
+        ...(this.readsFiles ? aliases : []).map((path) => [path, t("connect.alias")]),
+      ];
+      if (this.program !== "sonarr") return places.map(([path, help]) => row("folder", path, help));
+      const local = places.map(([path, help]) => row("local_path", path.replace(/\/?$/, "/"), help));
+      return [row("host", host), row("remote_path", `${ROOT}/`), ...local];
+    },
+    seeding() {
+      if (Number(this.setup.seeding["seed-time"]) === 0) return [];
+      return Object.entries(this.limits)
+        .filter(([, text]) => text)
+        .map(([name, text]) => ({ label: t(`option.${name}`), text: Number(text) === 0 ? t("connect.no_limit") : text }));
+    },
+  },
+  methods: { t, url, setQuery },
+  template: `
+<div class="ac-settings ac-connect">
+  <p class="ac-muted">{{ t('connect.intro') }}</p>
+  <div class="ac-filters" role="group" :aria-label="t('connect.program')"><button v-for="name in programs" :key="name" type="button" class="ac-filter" :aria-pressed="name === program ? 'true' : 'false'" @click="setQuery({program: name})">{{ t('connect.program.' + name) }}</button></div>
+  <div v-if="!setup" class="ac-skeleton"></div>
+  <template v-else>
+    <section class="ac-card ac-section" :aria-label="t('connect.connection')"><div class="ac-section-head"><Icon name="link"/><h2>{{ t('connect.connection') }}</h2><p>{{ t('connect.where.' + program) }}</p></div>
+      <div class="ac-connect-body">
+        <p v-if="setup.local_only" class="ac-warning">{{ t('connect.local_only', {node: setup.node.name}) }}</p>
+        <p v-else-if="setup.sleeps" class="ac-warning">{{ t('connect.sleeps', {node: setup.node.name}) }}</p>
+        <ValueList :rows="connection" @token="$emit('token', program === 'other' ? '' : program)"/>
+        <small v-if="otherHost" class="ac-muted">{{ t('connect.other_host', {host: otherHost}) }}</small>
+        <small v-if="program === 'ariang' && setup.secret === 'none'" class="ac-muted">{{ t('connect.ariang_origin') }}</small></div></section>
+    <section class="ac-card ac-section" :aria-label="t('connect.files')"><div class="ac-section-head"><Icon name="folder"/><h2>{{ t('connect.files') }}</h2><p>{{ t(program === 'sonarr' ? 'connect.files.mapping' : readsFiles ? 'connect.files.folder' : 'connect.files.text') }}</p></div>
+      <div class="ac-connect-body">
+        <p v-if="setup.scattered" class="ac-warning"><b>{{ t('connect.scattered') }}</b> {{ t('connect.scattered_text', {setting: t('set.deliver_to')}) }} <a :href="url('/settings')">{{ t('connect.open_settings') }}</a></p>
+        <ValueList :rows="paths"/>
+        <small v-if="readsFiles" class="ac-muted">{{ program === 'sonarr' ? t('connect.mapping_help') : t('connect.alias_help', {setting: t('set.path_aliases')}) }}</small></div></section>
+    <section class="ac-card ac-section" :aria-label="t('connect.seeding')"><div class="ac-section-head"><Icon name="arrow-up"/><h2>{{ t('connect.seeding') }}</h2><p>{{ t('connect.seeding.text') }}</p></div>
+      <div class="ac-connect-body"><ValueList v-if="seeding.length" :rows="seeding"/><p v-else>{{ t('connect.seeding.off') }}</p>
+        <button type="button" class="ac-button" @click="$emit('seeding')"><Icon name="pencil"/>{{ t('connect.seeding.edit') }}</button></div></section>
+  </template>
+</div>`,
+};
