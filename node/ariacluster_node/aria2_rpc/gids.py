@@ -23,8 +23,8 @@ def gid_of(task: Task) -> str:
 
 
 def find_download(state: ClusterState, gid: str) -> Task | None:
-    """Return the download with this GID or unique prefix. Task ids come first. For the first GID of a task that has two, return a
-    stand-in that is completed, so that it behaves like any stopped download. Raises `RpcError`."""
+    """Return the download with this GID or unique prefix. Task ids come first. For the first GID of a task that has two,
+    return a stand-in that is completed, so that it behaves like any stopped download. Raises `RpcError`."""
     if not re.fullmatch("[0-9a-fA-F]{1,16}", gid):
         raise RpcError(f"Invalid GID {gid}")
     wanted = gid.lower()

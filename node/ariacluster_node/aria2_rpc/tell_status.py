@@ -308,7 +308,7 @@ def _files(task: Task, total: int, completed: int, live: LiveResource | None) ->
 
 def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
-    if _is_magnet(task) and not task.metadata:
+    if _is_magnet(task) and not (task.metadata or task.files_in()):
         return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), _info_hash(task))
     is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
     return _path_of(task, name_of(task)) if is_named else ""

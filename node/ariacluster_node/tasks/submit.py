@@ -106,12 +106,13 @@ class Submissions:
         self.check_copies: Callable[[Task], Awaitable[None]] | None = None
         """Has the copies of a task checked, see `TaskFiles.refresh`."""
 
-    async def submit(self, create: TaskCreate, key: str | None, *, by_owner: bool = False) -> str:
-        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. Raises
-        `Duplicate` with the id of a task that downloads the same file. `by_owner`: see `localhost_links`."""
+    async def submit(self, create: TaskCreate, key: str | None, *, task_id: str = "", by_owner: bool = False) -> str:
+        """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
+        unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
+        `localhost_links`."""
         spec = await self._with_document(create) or self._spec(create)
         await self._catch_up()
-        task_id = token_hex(8) if key is None else self._id_of(key)
+        task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
         await self._refresh_duplicates([submit])
         [outcome] = await self._replica.propose(await self._permitted([submit], by_owner))

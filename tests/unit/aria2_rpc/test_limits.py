@@ -8,7 +8,7 @@ from ariacluster.protocol.allowed_networks import Admission, listens_on_loopback
 from ariacluster.protocol.quotas import client_of
 from ariacluster_node.api import client_limits
 from ariacluster_node.aria2_rpc import bounded_response, secret
-from ariacluster_node.aria2_rpc.errors import RpcError
+from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError
 from tests.support.fakes.site import FakeSite, site_with_tasks
 from tests.unit.aria2_rpc.test_methods import served
 
@@ -65,10 +65,8 @@ async def test_single_call_stays_within_the_budget(site: FakeSite, monkeypatch: 
     monkeypatch.setattr(bounded_response, "MAX_BYTES", 10_000)
     async with served(site) as rpc:
         assert len(await rpc.call("tellWaiting", 0, 10)) == 10
-        assert await rpc.call("tellWaiting", 0, 100) == bounded_response.TOO_LARGE
-        assert await rpc.call("tellWaiting", 0, 100, ["unknown"]) == bounded_response.TOO_LARGE, (
-            "empty items take time, too"
-        )
+        assert await rpc.call("tellWaiting", 0, 100) == TOO_LARGE
+        assert await rpc.call("tellWaiting", 0, 100, ["unknown"]) == TOO_LARGE, "empty items take time, too"
         for request in ({"id": "x" * 20_000, "method": "aria2.getVersion"}, {"id": 1, "method": "x" * 20_000}):
             status, answer = await rpc.post(request)
             assert status == 400 and len(str(answer)) < 2_000

@@ -379,17 +379,6 @@ async def test_download_that_ends_at_once_is_announced_as_started(site: FakeSite
     assert events == ["aria2.onDownloadStart", "aria2.onDownloadComplete"]
 
 
-async def test_completed_magnet_with_many_files_shows_paths_but_no_passkey(site: FakeSite, rpc: RpcClient) -> None:
-    gid = await rpc.call(
-        "addUri", [f"magnet:?xt=urn:btih:{'a' * 40}&tr=http%3A%2F%2Ft%2Fannounce%3Fpasskey%3Dsecret123"]
-    )
-    result = Result(total_bytes=500, file_count=500, files=(FileEntry("season/1.mkv", 1),))
-    await site.commit(Assign(gid, 1, "m" * 8, ""), Complete(gid, 1, result))
-    status = await rpc.call("tellStatus", gid)
-    assert status["files"][0]["path"] == "/downloads/season/1.mkv", "Sonarr skips paths with [METADATA]"
-    assert "secret123" not in str(status)
-
-
 # -- access -------------------------------------------------------------------------------------------------------
 
 

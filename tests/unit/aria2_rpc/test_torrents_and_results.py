@@ -1,0 +1,181 @@
+"""Torrents and Metalinks as aria2 clients see them in each state, and clearing the list of results."""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from ariacluster.domain.task import Copy, FileEntry, Result, TaskSpec
+from ariacluster_node.aria2_rpc.gids import paired_gid
+from ariacluster_node.state import commands as c
+from ariacluster_node.tasks import uploads
+from tests.support.fakes.site import FakeSite, until
+from tests.support.servers.torrent import bencode
+from tests.unit.aria2_rpc.test_methods import RpcClient, served
+
+T, C, NODE = "1234567800000001", "12345678fffffffe", "m" * 8
+MAGNET = f"magnet:?xt=urn:btih:{'a' * 40}&dn=Name&tr=http%3A%2F%2Ft%2Fannounce%3Fpasskey%3Dsecret123"
+NAMES = [f"{number:03}.mkv" for number in range(130, 0, -1)]
+PADDED = {"b": 3, ".pad/1": 1, "a": 6, "c": 2}
+
+
+@pytest.fixture
+async def site() -> FakeSite:
+    site = FakeSite()
+    await site.up("mn")
+    site.report_from("m", "n")
+    return site
+
+
+@pytest.fixture
+async def rpc(site: FakeSite) -> AsyncIterator[RpcClient]:
+    async with served(site) as client:
+        yield client
+
+
+async def follow(site: FakeSite, lengths: dict[str, int]) -> None:
+    """Let the link of T lead to a torrent with these files."""
+    size = sum(lengths.values())
+    files: Any = [{"length": length, "path": path.split("/")} for path, length in lengths.items()]
+    data = bencode({"info": {"name": "Pack", "piece length": 4, "pieces": b"x" * 20 * -(-size // 4), "files": files}})
+    document = await site.nodes["m"].documents.add("torrent", base64.b64encode(data).decode(), {})
+    await site.commit(
+        c.Assign(T, 1, NODE, ""), c.Start(T, 1), c.RecordDocument(T, 1, document, FileEntry("Name", 9), size)
+    )
+
+
+def complete(lengths: dict[str, int], folder: str = "Pack", *, is_seeding: bool = False) -> c.Complete:
+    listed = sorted(lengths)[:100]
+    files = tuple(FileEntry(f"Pack/{name}", lengths[name]) for name in listed)
+    result = Result(total_bytes=sum(lengths.values()), file_count=len(lengths), files=files)
+    copy = Copy(folder=NODE, paths={number: f"{folder}/{name}" for number, name in enumerate(listed, 1)})
+    return c.Complete(T, 1, result, copy=copy, is_seeding=is_seeding)
+
+
+async def test_magnet_link_is_followed_by_its_content(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", [MAGNET], {"gid": T})
+    before = await rpc.call("tellStatus", T)
+    assert (before["files"][0]["path"], before["infoHash"]) == ("[METADATA]Name", "a" * 40)
+    assert "info" not in before["bittorrent"] and "secret123" not in str(before)
+    assert await rpc.call("tellStatus", C) == f"GID {C} is not found"
+
+    await follow(site, PADDED)
+    first, [second] = await rpc.call("tellStatus", T), await rpc.call("tellActive")
+    assert (first["status"], first["followedBy"], first["errorCode"]) == ("complete", [C], "0")
+    assert [file["path"] for file in first["files"]] == ["[METADATA]Name"]
+    assert (second["gid"], second["following"], second["bittorrent"]["mode"]) == (C, T, "multi")
+    assert [(await rpc.call("tellStatus", prefix))["gid"] for prefix in (C[:8], C[:9])] == [T, C]
+    assert await rpc.call("addUri", ["http://a/b"], {"gid": C}) == "No URI to download."
+    assert [await rpc.call(method, T) for method in ("pause", "remove", "removeDownloadResult")] == [
+        f"GID#{T} cannot be paused now", f"Active Download not found for GID#{T}", "OK",
+    ]  # fmt: skip
+    assert [await rpc.call(method, C) for method in ("remove", "removeDownloadResult")] == [C, "OK"]
+    assert await rpc.call("tellStatus", paired_gid(C)) == f"GID {T} is not found"
+
+
+async def test_seeding_torrent_is_active_and_completes_afterwards(site: FakeSite, rpc: RpcClient) -> None:
+    async with rpc.session.ws_connect(f"{rpc.url}/jsonrpc") as socket:
+        await rpc.call("addUri", [MAGNET], {"gid": T, "seed-ratio": "1.0"})
+        await follow(site, {"a": 4})
+        await site.commit(complete({"a": 4}, is_seeding=True))
+        await rpc.call("purgeDownloadResult")
+        assert await rpc.call("tellActive", ["seeder", "errorCode"]) == [{"seeder": "true"}]
+        stat = await rpc.call("getGlobalStat")
+        assert (stat["numActive"], stat["numStopped"], await rpc.gids("tellStopped", 0, 9)) == ("1", "0", "")
+        await site.commit(c.StopSeeding(T))
+        messages = [await socket.receive_json(timeout=5) for _ in range(5)]
+    assert [(message["method"][8:], message["params"][0]["gid"]) for message in messages] == [
+        ("DownloadStart", T), ("DownloadComplete", T), ("DownloadStart", C), ("BtDownloadComplete", C), ("DownloadComplete", C),
+    ]  # fmt: skip
+
+
+async def test_completed_torrent_lists_all_files_as_published(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", [MAGNET], {"gid": T})
+    await follow(site, dict.fromkeys(NAMES, 1))
+    assert len(await rpc.call("getFiles", C)) == len(NAMES)
+    await site.commit(complete(dict.fromkeys(NAMES, 1), "Pack.1"))
+    assert [file["path"] for file in await rpc.call("getFiles", C)] == [f"/downloads/Pack.1/{name}" for name in NAMES]
+    live = await site.nodes["n"].services.live_details.fetch(T, relayed=False)
+    assert [file.path for file in live.files] == [f"Pack.1/{name}" for name in NAMES]
+
+
+async def test_selection_and_padding_keep_the_indexes(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", [MAGNET], {"gid": T, "select-file": "2-3"})
+    await follow(site, PADDED)
+    node = site.nodes["m"]
+    contents = await node.contents.read(node.task(T))
+    assert contents and list(contents.completed(node.task(T), "a0")) == [3, 1, 2, 2]
+    await site.commit(complete({"a": 6}, "Pack.1"))
+    assert [(one["index"], one["path"], one["selected"]) for one in await rpc.call("getFiles", C)] == [
+        (str(number), f"/downloads/Pack.1/{name}", str(name == "a").lower()) for number, name in enumerate(PADDED, 1)
+    ]
+
+
+async def test_folder_stands_for_files_that_cannot_be_listed(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", [MAGNET], {"gid": T})
+    await site.commit(c.Assign(T, 1, NODE, ""), complete(dict.fromkeys(NAMES, 1)))
+    assert [file["path"] for file in await rpc.call("getFiles", T)] == ["/downloads/Pack"]
+
+
+@pytest.mark.parametrize(
+    ("options", "most", "expected"),
+    [
+        ({}, 3, [("a", "1", "1"), ("b", "2", "2"), ("c", "3", "3")]),
+        ({"metalink-os": "x", "select-file": "2"}, 3, [("c", "3", "2")]),
+        ({"metalink-os": "z"}, 3, []),
+        ({}, 2, [("a and 2 more", "6", None)]),
+    ],
+)
+async def test_metalink_has_a_gid_for_each_file(
+    rpc: RpcClient, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], most: int, expected: list[object]
+) -> None:
+    monkeypatch.setattr(uploads, "MAX_PARTS", most)
+    files = "".join(
+        f'<file name="{name}"><size>{size}</size><os>{system}</os><url>http://a/{name}</url></file>'
+        for name, size, system in (("a", 1, "x"), ("b", 2, "y"), ("c", 3, "x"))
+    )
+    document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'
+    found = []
+    for gid in await rpc.call("addMetalink", base64.b64encode(document.encode()).decode(), options):
+        [file], own = await rpc.call("getFiles", gid), await rpc.call("getOption", gid)
+        found.append((file["path"].removeprefix("/downloads/"), file["length"], own.get("select-file")))
+    assert found == expected
+
+
+@pytest.mark.parametrize("call", [("removeDownloadResult", T), ("purgeDownloadResult",)])
+async def test_cleared_task_stays_until_its_share_link_ends(
+    site: FakeSite, rpc: RpcClient, call: tuple[str, ...]
+) -> None:
+    node = site.nodes["m"]
+    await site.commit(c.Submit(T, TaskSpec(urls=("http://a/b",))), c.Assign(T, 1, NODE, ""), complete({"a": 1}))
+    token, _ = await node.share_links.create(node.task(T), 1, 60)
+    scheduler = asyncio.create_task(node.copy_scheduler.run())
+    try:
+        assert await rpc.call(*call) == "OK"
+        assert await rpc.call("tellStatus", T) == f"GID {T} is not found"
+        assert (await rpc.gids("tellStopped", 0, 9), (await rpc.call("getGlobalStat"))["numStopped"]) == ("", "0")
+        assert node.share_links.resolve(token).task.id == T
+        await node.share_links.revoke(node.task(T))
+        await until(lambda: T not in node.replica.state.tasks)
+    finally:
+        scheduler.cancel()
+        await asyncio.wait([scheduler])
+
+
+async def test_cleared_task_keeps_its_copies(site: FakeSite, rpc: RpcClient) -> None:
+    await site.commit(
+        c.Submit(T, TaskSpec(urls=("http://a/b",), copies=2)), c.Assign(T, 1, NODE, ""), complete({"a": 1})
+    )
+    await rpc.call("purgeDownloadResult")
+    assert site.nodes["m"].task(T).hidden
+
+
+@pytest.mark.parametrize(("secret", "status"), [("", 403), ("hidden", 200)])
+async def test_any_host_name_works_only_with_a_secret(site: FakeSite, secret: str, status: int) -> None:
+    async with served(site, secret=secret) as rpc:
+        call = {"id": 1, "method": "aria2.tellActive", "params": ["token:hidden"]}
+        assert (await rpc.post(call, Host="aria2.example.org:6800"))[0] == status
+        async with rpc.session.get(f"{rpc.url}/tasks", headers={"Host": "aria2.example.org"}) as response:
+            assert response.status == 403
