@@ -44,7 +44,6 @@ OPTIONS = {
     "use-head": ["true"],
     "enable-http-pipelining": ["true"],
     "enable-http-keep-alive": ["false"],
-    "conditional-get": ["true"],
     "http-accept-gzip": ["true"],
     "max-tries": ["1", "20"],
     "reuse-uri": ["true", "false"],
