@@ -87,20 +87,13 @@ def _live_files(live: LiveResource, width: int) -> list[Text]:
 
 def _file_choice(task: TaskResource, live: LiveResource, width: int) -> list[Text]:
     """Return all files of a paused torrent with their numbers, and the commands that choose among them."""
-    rows = [
-        [
-            Cell(f"  {file.number}"),
-            Cell("[x]" if file.selected else "[ ]"),
-            Cell(units.format_size(file.length), "dim"),
-            Cell(plain(file.path)),
-        ]
-        for file in live.files
-    ]
+    lines = [Text(), Text("Files", style="bold")]
+    for file in live.files:  # not a table, which would cut off the part in which the names differ
+        facts = f"{file.number:>6}  [{'x' if file.selected else ' '}]  {units.format_size(file.length):>7}  "
+        lines.extend(indent_wrapped(Text(facts), Text(plain(file.path)), width))
     return [
-        Text(),
-        Text("Files", style="bold"),
-        *_table(rows, width),
-        *_more(live.file_count - len(rows), "file"),
+        *lines,
+        *_more(live.file_count - len(live.files), "file"),
         Text(),
         Text(f"To choose: ariacluster task edit {task.id} --option select-file=1,3-5"),
         Text(f"To start:  ariacluster task resume {task.id}"),

@@ -215,18 +215,18 @@ async def add(
         added = await submit(
             client, requests, output, return_tasks=return_tasks, verbose=not watch, accept_duplicates=watch
         )
+        if choose_files and output.for_people and added.code == ExitCode.DONE:
+            task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
+            output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
         if watch and added.tasks:
             return await watch_tasks(invocation, client, added.tasks) or added.code
     if output.format == "json":
         output.document(added.tasks)
-    elif choose_files and added.code == ExitCode.DONE:
-        task_id = added.tasks[0].id if len(added.tasks) == 1 else "ID"
-        output.note(f"To see the files once it has paused: ariacluster task show {task_id}")
     return added.code
 
 
 def _paused_for_choice(task: TaskCreate) -> TaskCreate:
-    if task.torrent:  # its files are known already
+    if task.torrent or task.metalink:  # its files are known already
         return msgspec.structs.replace(task, paused=True)
     return msgspec.structs.replace(task, options=task.options | {PAUSE_METADATA: "true"})
 

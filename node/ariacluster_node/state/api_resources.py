@@ -104,7 +104,7 @@ def _file_choice(task: Task) -> str | None:
     # Any link may have the option, and most others lead to a plain file.
     is_torrent = task.info_hash or name_of(task).lower().endswith(".torrent")
     is_active = task.state in (TaskState.PENDING, TaskState.QUEUED, TaskState.DOWNLOADING)
-    return "fetching" if is_torrent and is_active else None
+    return "fetching" if is_torrent and is_active and not task.metadata else None  # only the first torrent pauses it
 
 
 def offline_message(node: str, reason: str, last_seen: datetime | None) -> str:

@@ -7,6 +7,7 @@ from ariacluster.domain.file_selection import (
     MAX_FILE_NUMBER,
     METALINK_FILTERS,
     exclude_padding,
+    format_ranges,
     parse_ranges,
     same_selection,
     selected_size,
@@ -85,3 +86,8 @@ def test_padding_is_never_selected(text: str | None, padding: set[int], left: st
 
 def test_overlapping_ranges_name_each_file_once() -> None:
     assert parse_ranges("2-9,1-5,3,1-5,12") == [range(5), range(5, 9), range(11, 12)]
+
+
+def test_formatted_ranges_span_padding_files() -> None:
+    offered = range(1, 10_000, 2)
+    assert format_ranges(set(offered) - {3}, offered) == "1,5-9999"

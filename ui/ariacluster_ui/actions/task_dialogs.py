@@ -9,6 +9,7 @@ import segno
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import PAUSE_METADATA, SELECT_FILE, format_ranges, selection_of
 from ariacluster.domain.task import PRIORITIES
+from ariacluster.domain.task_validation import MAX_OPTION_CHARS
 from ariacluster.domain.url_parser import split
 from ariacluster.protocol.requests import DEFAULT_SHARE_LIFETIME_S, ShareRequest, TaskPatch, TrustRequest
 from ariacluster.protocol.resources import LiveResource, TaskResource
@@ -211,6 +212,8 @@ class TaskDialogs(TaskActions):
         numbers, offered = set(map(int, values.get("files", []))), [file.number for file in live.files]
         if not (ranges := format_ranges(numbers, offered)):
             raise InvalidInput("task.choose_files.none", field="files")
+        if len(ranges) > MAX_OPTION_CHARS:
+            raise InvalidInput("task.choose_files.scattered", field="files")
         # Without the option, a magnet link's own selection would apply again.
         is_default = numbers.issuperset(offered) and not selection_of(task.urls)
         patch = TaskPatch(options={SELECT_FILE: None if is_default else ranges, PAUSE_METADATA: None})

@@ -175,13 +175,14 @@ def copy_rows(task: TaskResource) -> list[dict[str, Any]]:
 
 
 def live_row(live: LiveResource) -> dict[str, Any]:
-    """Pieces, files and servers of a running download."""
+    """Pieces, files and servers of a download. The selected files come first."""
+    files = sorted(live.files, key=lambda file: not file.selected)
     return {
         "running": live.running,
         "cells": piece_cells(live.pieces, live.piece_count),
         "pieces": live.piece_count,
         "piece_length": live.piece_length,
-        "files": [[file.path, file.length, file.completed, file.selected] for file in live.files[:MAX_FILES]],
+        "files": [[file.path, file.length, file.completed, file.selected] for file in files[:MAX_FILES]],
         "file_count": live.file_count,
         "peers": [
             [host_port(peer.address, peer.port), peer.seeder, peer.speed, peer.upload_speed] for peer in live.peers

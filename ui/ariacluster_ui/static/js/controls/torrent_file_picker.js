@@ -47,7 +47,7 @@ export const FileChoice = {
       return rows;
     },
     summary() {
-      const wanted = this.files.filter(([number]) => this.selected.has(number));
+      const wanted = this.selectedOf(this.files);
       return t("picker.summary", { wanted: format.count(wanted.length), n: this.files.length, size: this.size(wanted) });
     },
   },
@@ -60,14 +60,18 @@ export const FileChoice = {
   methods: {
     t,
     size: (files) => format.size(files.reduce((sum, [, , length]) => sum + length, 0)),
+    selectedOf(files) {
+      const { selected } = this;
+      return files.filter(([number]) => selected.has(number));
+    },
     checkbox(files) {
-      const count = files.filter(([number]) => this.selected.has(number)).length;
+      const count = this.selectedOf(files).length;
       return { checked: count > 0 && count === files.length, indeterminate: count > 0 && count < files.length };
     },
     select(files, event) {
       const selected = new Set(this.selected);
       for (const [number] of files) selected[event.target.checked ? "add" : "delete"](number);
-      this.$emit("update:modelValue", [...selected]);
+      this.$emit("update:modelValue", Object.freeze([...selected])); // so that Vue doesn't watch each number
     },
     toggleFolder(path) {
       if (!this.toggled.delete(path)) this.toggled.add(path);
