@@ -13,7 +13,7 @@ import msgspec
 import structlog
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import Task
+from ariacluster.domain.task import Task, TaskState
 from ariacluster_node.cluster.clock import ClusterClock
 from ariacluster_node.cluster.peer_messages import Overview
 from ariacluster_node.raft.interface import ConsensusStatus
@@ -126,7 +126,9 @@ class NodeStatuses:
         # aria2 reports 0 bytes for a resumed download until the server has answered, and a hand-off counts from 0.
         if (node := task.progress_node) is None or (current and current.completed and current.connections):
             return current
-        known = [one for one in (current, self.progress(node, task.id)) if one]
+        # The report of an ended attempt bridges the moment until its checkpoint arrives.
+        ended = None if task.state is TaskState.DOWNLOADING else self.progress(node, task.id)
+        known = [one for one in (current, ended) if one]
         completed = max([task.checkpoint.completed if task.checkpoint else 0, *(one.completed for one in known)])
         if not completed:
             return current
