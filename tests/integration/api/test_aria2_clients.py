@@ -1,10 +1,8 @@
-"""Clients that people use with aria2 work with a cluster: aria2p, aioaria2, and what Sonarr and Radarr send."""
+"""The libraries aria2p and aioaria2 work with a cluster. `integration/clients` has the flows of programs."""
 
 import asyncio
-import contextlib
 import sys
 import threading
-import xmlrpc.client
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -110,55 +108,6 @@ async def test_aioaria2_adds_over_http_and_gets_websocket_notifications(tmp_path
             assert (status["status"], status["files"][0]["path"]) == ("complete", "/downloads/named.bin")
             assert await client.removeDownloadResult(gid) == "OK"
             assert await socket.tellStopped(0, 10) == []
-
-
-async def test_sonarr_adds_finds_and_removes_its_downloads(tmp_path: Path) -> None:
-    """The calls of its aria2 client, which Radarr and Prowlarr share, in their order."""
-    content = tmp_path / "Show.S01E01"
-    content.mkdir()
-    (content / "episode.mkv").write_bytes(bytes(300_000))
-    async with contextlib.AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(nodes.cluster(tmp_path / "nodes", 2))
-        swarm = await stack.enter_async_context(torrent.swarm(content, tmp_path / "swarm"))
-        server = stack.enter_context(xmlrpc.client.ServerProxy(f"http://{cluster.nodes[0].address}/rpc"))
-        aria2: Any = server.aria2
-        token = f"token:{cluster.nodes[0].cluster_token}"
-
-        def test_connection() -> None:
-            version = tuple(map(int, aria2.getVersion(token)["version"].split(".")))
-            assert version >= (1, 34, 0)
-            assert aria2.getGlobalOption(token)["dir"] == "/downloads"
-
-        def add() -> list[str]:
-            options = {"dir": "/downloads/tv"}
-            document = xmlrpc.client.Binary(swarm.torrent.data)
-            return [
-                aria2.addTorrent(token, document, [], options),
-                aria2.addUri(token, [swarm.torrent.magnet], options),
-            ]
-
-        def queue() -> dict[str, dict[str, Any]]:
-            lists = [aria2.tellActive(token), aria2.tellWaiting(token, 0, 10240), aria2.tellStopped(token, 0, 10240)]
-            return {item["gid"]: item for items in lists for item in items}
-
-        await asyncio.to_thread(test_connection)
-        gids = await asyncio.to_thread(add)
-        for item in (await asyncio.to_thread(queue)).values():
-            assert item["infoHash"] == swarm.torrent.infohash, "it looks for the hash at once"
-            assert all(
-                item[name].isdigit() for name in ("totalLength", "completedLength", "uploadLength", "downloadSpeed")
-            )
-
-        def completed() -> list[dict[str, Any]]:
-            items = [item for item in queue().values() if item["status"] == "complete"]
-            return items if len(items) == len(gids) else []
-
-        for item in await wait(completed, "both are complete", timeout=60):
-            assert item["bittorrent"]["info"]["name"] == "Show.S01E01"
-            assert all(file["path"].startswith("/downloads/tv/Show.S01E01") for file in item["files"])
-        for gid in gids:
-            assert await asyncio.to_thread(aria2.removeDownloadResult, token, gid) == "OK"
-        assert await asyncio.to_thread(queue) == {}
 
 
 async def test_torrent_is_downloaded_from_the_web_seeds_of_the_call(tmp_path: Path) -> None:

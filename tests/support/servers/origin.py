@@ -52,6 +52,7 @@ _TWICE = memoryview(_BLOCK + _BLOCK)
 EXPIRED = "<!DOCTYPE html><html><body>This link has expired.</body></html>"
 
 _CHUNK = 64 * 1024
+_MAX_HEADER_BYTES = 64 * 1024  # browsers send more cookies than the 8 kB that aiohttp accepts by default
 _TICK_S = 0.02  # a throttled answer is written in slices of this length
 
 # Data in the send buffer of an aborted response is counted but never received, so keep the buffer small.
@@ -135,7 +136,7 @@ class Origin:
         """Listen on a free port, or after `shut` on the previous one."""
         app = web.Application()
         app.router.add_get("/{path:.*}", self._answer)
-        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1, max_field_size=_MAX_HEADER_BYTES)
         await runner.setup()
         listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

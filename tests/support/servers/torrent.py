@@ -90,9 +90,12 @@ def make_torrent(content: Path, announce: str, *, piece_length: int = 1 << 18) -
     )
 
 
-def make_hybrid(content: Path, announce: str = "", *, piece_length: int = 1 << 18, web_seed: str = "") -> Torrent:
+def make_hybrid(
+    content: Path, announce: str = "", *, piece_length: int = 1 << 18, web_seed: str = "", v2: bool = True
+) -> Torrent:
     """The torrent of a folder in version 1 and 2 at once (BEP 52), each file but the last one padded to whole pieces (BEP 47).
-    `web_seed`: the URL of the folder that holds `content` (BEP 19). Blocks: it hashes the content."""
+    `web_seed`: the URL of the folder that holds `content` (BEP 19). Without `v2`, clients see a padded torrent of version 1.
+    Blocks: it hashes the content."""
     files: list[Bencodable] = []
     tree: dict[str, Any] = {}
     layers: dict[bytes, Bencodable] = {}
@@ -114,10 +117,8 @@ def make_hybrid(content: Path, announce: str = "", *, piece_length: int = 1 << 1
         for part in parts:
             folder = folder.setdefault(part, {})
         folder[""] = {"length": path.stat().st_size, "pieces root": root}
-    info: dict[str, Bencodable] = {
-        "name": content.name, "piece length": piece_length, "meta version": 2, "file tree": tree, "files": files,
-        "pieces": pieces,
-    }  # fmt: skip
+    info: dict[str, Bencodable] = {"name": content.name, "piece length": piece_length, "files": files, "pieces": pieces}
+    info |= {"meta version": 2, "file tree": tree} if v2 else {}
     top: dict[str, Bencodable] = {"info": info}
     top |= {"announce": announce} if announce else {}
     top |= {"url-list": web_seed} if web_seed else {}
@@ -284,15 +285,17 @@ class Swarm(msgspec.Struct, frozen=True):
 
 
 @asynccontextmanager
-async def swarm(content: Path, work: Path, *, hybrid: bool = False) -> AsyncIterator[Swarm]:
+async def swarm(content: Path, work: Path, *, hybrid: bool = False, padding: bool = False) -> AsyncIterator[Swarm]:
     """Run a tracker and one seeder for a file or folder. The seeder needs write access but changes nothing.
 
-    `hybrid`: a padded torrent for BitTorrent v1 and v2.
+    `hybrid`: a padded torrent for BitTorrent v1 and v2. `padding`: one for v1 only.
     """
     async with tracker() as tracked_by:
-        torrent = await asyncio.to_thread(make_hybrid if hybrid else make_torrent, content, tracked_by.announce)
-        if hybrid:
+        if hybrid or padding:
+            torrent = await asyncio.to_thread(make_hybrid, content, tracked_by.announce, v2=hybrid)
             content = await asyncio.to_thread(_with_padding, content, torrent, work / "content")
+        else:
+            torrent = await asyncio.to_thread(make_torrent, content, tracked_by.announce)
         url = tracked_by.publish(torrent)
         async with seeder(torrent, content, tracked_by, work) as process:
             yield Swarm(torrent, url, tracked_by, process)
