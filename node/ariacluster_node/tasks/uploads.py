@@ -285,7 +285,7 @@ def _split(document: Document, data: bytes, options: Mapping[str, str]) -> dict[
     for number in sorted(file_selection.selected_numbers(options, len(files))):
         groups.setdefault(next(iter(files[number - 1].documents), number), []).append(number)
     return {
-        file_selection.format_ranges(numbers): replace(
+        file_selection.format_ranges(numbers, range(numbers[0], numbers[-1] + 1)): replace(
             document,
             name=_display_name(files[number - 1].name for number in numbers)[:MAX_NAME_CHARS],
             size=min(sum(files[number - 1].size for number in numbers), document.size),
