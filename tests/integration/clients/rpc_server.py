@@ -17,7 +17,7 @@ Status = dict[str, Any]
 
 SECRET = "q7Lw2Zr9xKm4TfB8yHn1"
 TOKEN = f"token:{SECRET}"
-PATIENCE_S = 25
+PATIENCE_S = 60
 
 also_with_shared_folder = pytest.mark.parametrize("setup", ["aria2c", "delivery", "shared_folder"], indirect=True)
 

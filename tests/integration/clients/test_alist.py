@@ -52,7 +52,7 @@ async def test_link_to_torrent_is_in_its_folder_when_it_seeds(server: Server, we
         assert found == files
         assert (status["status"], status["infoHash"]) == ("active", swarm.torrent.infohash)
         assert await server.call("remove", status["gid"]) == status["gid"]
-        await server.result(status["gid"])
+        assert (await server.result(status["gid"]))["status"] == "complete"
     assert files.items() <= downloaded(server.folder).items()
 
 

@@ -50,17 +50,23 @@ async def test_files_of_magnet_link_are_offered_and_the_chosen_one_is_uploaded(s
         assert await bot.call("tellActive") == await bot.call("tellWaiting", 0, 10) == []
 
 
-async def test_linked_torrent_is_uploaded_and_seeds_until_its_time_is_up(server: Server, tmp_path: Path) -> None:
+async def test_linked_torrent_is_paused_then_uploaded_and_seeds_for_its_time(server: Server, tmp_path: Path) -> None:
     files = random_files(["Book/text.epub", "Book/cover.jpg"])
     async with swarm_of(files, tmp_path) as swarm, server.connect() as bot:
+        swarm.seeder.pause()  # or it could finish before the bot pauses it
         first = await bot.call("addUri", [swarm.url], {"dir": str(server.folder), "seed-time": "0.02"})
         await on(bot, "onDownloadStart", first)
         document = await on(bot, "onDownloadComplete", first)
         assert (document["status"], document["errorCode"]) == ("complete", "0")
         assert [file["path"] for file in document["files"]] == [f"{server.folder}/Book.torrent"]
         [gid] = document["followedBy"]
+        assert await bot.call("forcePause", gid) == gid
         assert await bot.call("removeDownloadResult", first) == "OK"
         assert (await on(bot, "onDownloadStart", gid))["bittorrent"]["info"]["name"] == "Book"
+        await on(bot, "onDownloadPause", gid)
+        swarm.seeder.resume()
+        await bot.call("unpause", gid)
+        await on(bot, "onDownloadStart", gid)
 
         await on(bot, "onBtDownloadComplete", gid)
 

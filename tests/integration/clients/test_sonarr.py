@@ -103,6 +103,21 @@ async def test_torrent_is_imported_while_it_seeds_and_removed_at_its_ratio(serve
     assert downloaded(server.folder) == files
 
 
+async def test_torrent_is_imported_from_the_right_folder_if_its_name_is_taken(server: Server, tmp_path: Path) -> None:
+    files = random_files(["Pack/E01.mkv", "Pack/E02.mkv"])
+    other = server.folder / "Pack" / "other.nfo"
+    other.parent.mkdir(parents=True)
+    other.write_bytes(b"of another release")
+    async with swarm_of(files, tmp_path) as swarm:
+        await server.call_xml("addTorrent", swarm.torrent.data, [], {"dir": await directory(server)})
+
+        item = await item_when(server, swarm.torrent, has_all_bytes)
+
+        imported = await server.local_path(output_path(item))
+        assert {f"Pack/{path.name}": path.read_bytes() for path in imported.glob("*.mkv")} == files
+    assert other.read_bytes() == b"of another release"
+
+
 async def test_release_that_is_grabbed_twice_fails_the_second_time(server: Server, tmp_path: Path) -> None:
     (tmp_path / "Dead.mkv").write_bytes(b"nobody seeds this")
     release = torrent.make_torrent(tmp_path / "Dead.mkv", "http://127.0.0.1:9/announce")
