@@ -58,7 +58,7 @@ DOCUMENTS = (".torrent", *METALINKS)
 DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
 """Hash types that every aria2 build supports, with their length in hex digits."""
 
-HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
+_HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
 _PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?:[/?#][!-~]*)?")
 """Fast path: most links match this and need no further checks."""
@@ -316,11 +316,16 @@ def _check_option_value(key: str, text: str, field: str) -> None:
         raise InvalidInput("input.expected", expected=known.expected, field=field) from None
 
 
+def is_header(line: str) -> bool:
+    """Return whether the line is a valid header field (RFC 9110, section 5)."""
+    return _HEADER.fullmatch(line) is not None
+
+
 def _headers(headers: Sequence[str]) -> tuple[str, ...]:
     if len(headers) > MAX_HEADERS:
         raise InvalidInput("input.many_headers", most=MAX_HEADERS, field="headers")
     for position, header in enumerate(headers):
-        if len(header) > MAX_HEADER_CHARS or not HEADER.fullmatch(header):
+        if len(header) > MAX_HEADER_CHARS or not is_header(header):
             raise InvalidInput("input.header", field=f"headers[{position}]")
     return tuple(headers)
 

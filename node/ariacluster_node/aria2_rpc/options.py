@@ -12,7 +12,7 @@ from ariacluster.domain.aria2_options import DECIMAL, DOWNLOAD, OPTIONS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
 from ariacluster.domain.task import Task, TaskSpec
-from ariacluster.domain.task_validation import HEADER, MAX_RAW_CHARS, shorten_trackers
+from ariacluster.domain.task_validation import MAX_RAW_CHARS, is_header, shorten_trackers
 from ariacluster.messages import to_text
 from ariacluster_node.aria2_rpc.client_paths import path_options
 from ariacluster_node.aria2_rpc.errors import RpcError
@@ -58,7 +58,7 @@ def _clean(name: str, value: Any) -> str:
     check = OPTIONS[name].value
     if name == "header":
         fields = (line.split(":", 1) for line in lines if ":" in line)
-        return "\n".join(filter(HEADER.fullmatch, (f"{key.strip()}: {rest.strip()}" for key, rest in fields)))
+        return "\n".join(filter(is_header, (f"{key.strip()}: {rest.strip()}" for key, rest in fields)))
     if name == "index-out":
         return "\n".join(map(check.normalize, lines))
     if name in ("bt-tracker", "bt-exclude-tracker"):
