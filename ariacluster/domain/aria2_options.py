@@ -152,7 +152,7 @@ OPTIONS: dict[str, Option] = {
     # Files and their names
     "allow-overwrite": Option(NODE, FLAG, "false"),
     "auto-file-renaming": Option(NODE, FLAG, "true"),
-    "dry-run": Option(NODE, FLAG, "false"),
+    "dry-run": Option(ARIA2, FLAG, "false"),
     "parameterized-uri": Option(NODE, FLAG, "false"),
     "index-out": Option(NODE, INDEXED_PATH, scope=SINGLE),
     "select-file": Option(ARIA2, FILE_NUMBERS, scope=SINGLE),

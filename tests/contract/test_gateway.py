@@ -31,6 +31,7 @@ from tests.support.servers import ftp, serving
 from tests.support.servers.origin import Origin, responding
 from tests.support.servers.origin import serving as serving_origin
 from tests.support.servers.torrent import Bencodable, bencode, make_hybrid
+from tests.support.single_calls import add_torrent
 
 pytestmark = pytest.mark.integration
 
@@ -63,8 +64,7 @@ class Bench:
         """Return the download when it has ended. Raises the error of aria2."""
         named = {name.replace("_", "-"): value for name, value in options.items()}
         job = Job(gid=GID, urls=urls, folder=self._folder, options=named, document=document)
-        if error := (await self.downloader.add_all([job]))[0]:
-            raise error
+        await add_torrent(self.downloader, job)
 
         async def ended() -> Download | None:
             download = (await self.downloader.poll()).get(GID)

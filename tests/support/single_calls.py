@@ -1,14 +1,29 @@
 """Single-item wrappers for the `…_all` methods of the ports. They raise returned errors."""
 
+from msgspec.structs import replace
+
 from ariacluster.domain.errors import Unavailable
-from ariacluster_node.aria2.interface import Downloader, Job
+from ariacluster_node.aria2.interface import Download, Downloader, Job
 from ariacluster_node.storage.interface import DownloadStorage, PublishRequest, Receipt
+from tests.support.processes import until
 
 
 async def add(downloader: Downloader, job: Job) -> None:
     [error] = await downloader.add_all([job])
     if error is not None:
         raise error
+
+
+async def add_torrent(downloader: Downloader, job: Job) -> None:
+    """Add a job, and start the content of the torrent behind its link, as the worker does."""
+
+    async def stopped() -> Download | None:
+        download = (await downloader.poll())[job.gid]
+        return None if download.status in ("active", "waiting") else download
+
+    await add(downloader, job)
+    if job.urls and (download := await until(stopped, "the link has been fetched", timeout=30)) and download.fetched:
+        await add(downloader, replace(job, linked_document=download.fetched.file))
 
 
 async def remove(downloader: Downloader, gid: str) -> None:

@@ -76,8 +76,6 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.in_order:
         options = IN_ORDER | options
     options |= {"gid": job.gid, "dir": str(job.folder)}
-    if job.is_set("dry-run"):
-        options["dry-run"] = "true"
     if job.is_magnet:
         options |= {"bt-metadata-only": "true", "bt-save-metadata": "true"}  # see `linked_documents`
     if job.document and job.document.moved:
@@ -101,8 +99,8 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
     if SELECT_FILE in options:
-        # Pieces can overlap files that are not selected. These fragments are needed to seed, and must not be published.
-        options["bt-remove-unselected-file"] = "true" if _has_unknown_files(job) else "false"
+        # Pieces can overlap files that are not selected. These fragments are needed to seed, and to select more later.
+        options["bt-remove-unselected-file"] = "false"
     if should_seed(job):
         options |= {"seed-ratio": "0", "seed-time": _TEN_YEARS}  # the worker decides when seeding ends
     if job.seed_only:
@@ -120,12 +118,7 @@ def unusable_name(job: Job) -> str:
 
 def should_seed(job: Aria2Job) -> bool:
     """Return whether the torrent should be seeded. aria2's own flag is briefly true for every finished torrent."""
-    return wants_seeding(job.options) and not (SELECT_FILE in job.options and _has_unknown_files(job))
-
-
-def _has_unknown_files(job: Aria2Job) -> bool:
-    """Return whether only aria2 can parse the torrent, so that everything in the job's folder is published."""
-    return job.document is not None and not job.document.files
+    return wants_seeding(job.options) and not job.is_magnet
 
 
 def speed_option(job: Job, name: str) -> int:

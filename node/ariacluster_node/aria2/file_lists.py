@@ -61,12 +61,12 @@ def complete_files(job: Aria2Job, members: Collection[str], plain: StagedFile | 
     if document and job.is_metalink:
         listed = _metalink_files(document, members)
         return tuple(file for file in listed if file.path in members or os.path.isfile(folder + file.path))
-    if document and document.files:
+    if document:
         numbers = sorted(selected_numbers(job.options, len(document.files)))
         return tuple(document.files[number - 1] for number in numbers if number not in document.padding)
     if plain and os.path.isfile(folder + plain.path):
         paths = [plain.path]
-    else:  # aria2 has chosen the names: for FTP, or for a torrent that only aria2 can parse
+    else:  # aria2 has chosen the name, as for FTP
         paths = [file.path for file in finished_files(job.folder)]
     names = [plain.name] if plain and plain.name and len(paths) == 1 else paths
     return tuple(map(StagedFile, paths, logical_paths(names)))
@@ -84,7 +84,7 @@ def running_files(
             replace(known.get(path, unwritten), path=path, name=name, number=0)
             for path, name in _metalink_files(document, members)
         )
-    if document and document.files:
+    if document:
         return tuple(replace(file, name=document.files[file.number - 1].name) for file in active)
     names = {staging_name(name): name for name in (job.out or "", plain.name if plain else "")}
     return tuple(replace(file, name=names.get(file.path, file.path)) for file in active)

@@ -29,7 +29,7 @@ class PeerTracker:
         self._announces = 0
 
     async def announce(self, query: str, _: ByteRange) -> Reply:
-        # aria2 starts twice: for the metadata, and for the content.
+        # For a link in a Metalink, aria2 starts twice: for the metadata, and for the content.
         self._announces = 0 if "&event=started" in query else self._announces + 1
         if self._announces % 2:
             return reply_with(b"d14:failure reason12:ask the nexte")

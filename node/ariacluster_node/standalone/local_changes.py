@@ -100,6 +100,8 @@ class LocalTable:
         """Unlike `changes`, this keeps the tasks that are handed over: the leader may be lost before the others follow."""
         for task_id, change in changes.items():
             _overlay(state, task_id, change)
+        for task_ids in state.torrents.values():  # the tasks of other nodes are no duplicates now, see `_adapted`
+            task_ids.intersection_update([one for one in task_ids if self.is_own(state.tasks[one])])
         for task_id in state.by_state[TaskState.PENDING].values():
             if self.is_own(task := state.tasks[task_id]):
                 self.queue.add(task)
@@ -211,10 +213,10 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
     if task.state is not CANCELED or change.base.state is CANCELED:
         state = ClusterState()
         state.members, state.settings = cluster.members, cluster.settings
-        state.put(task := _with_progress(change.base, own, cluster, me))
+        state.put(task := _with_torrent(_with_progress(change.base, own, cluster, me), own))
         commands = tuple(_local_commands(change, own, task, me))
         apply(state, Proposal(id="merge", at=max(own.updated_at, task.updated_at), node=me, commands=commands))
-        task = _with_torrent(state.tasks[own.id], own)
+        task = _with_torrent(state.tasks[own.id], own)  # again, because it may have this link only now
     if own.result and own.result == task.result:
         task = _with_seeding(change, own, task)
     if (result := _new_result(change)) is None:

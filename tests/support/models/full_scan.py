@@ -99,6 +99,7 @@ def derived(state: ClusterState) -> dict[str, object]:
     return {
         "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
         "order": dict(state.order),
+        "torrents": {info_hash: sorted(ids) for info_hash, ids in state.torrents.items()},
         "watched": sorted(state.watched),
         "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
         "idle": {node: dict(found) for node, found in state._idle.items()},

@@ -4,7 +4,9 @@ This is an independent model of each command's effect on tasks, members, setting
 the real state after each proposal. `copy_rules` has the part about finished files.
 """
 
+import re
 from collections import Counter
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -171,6 +173,7 @@ class Witness:
                     )
                     self._worth_telling.update(copy_rules.judge(command, row, after, self._members))
                     rows[row.id] = after
+                    self._follow_duplicate(row, after, changes, rows)
                 continue
             code = expected_refusal(command, row, self._members, self._removed, rows)
             assert _code(outcome) == code, (command, row, outcome)
@@ -186,9 +189,26 @@ class Witness:
                 self._removed.add(command.task)
             else:
                 rows[command.task] = change.after
+                self._follow_duplicate(row, change.after, changes, rows)
         assert next(changes, None) is None, "a change that no command asked for"
         assert rows == self.state.tasks
         assert applied.members_changed == changed, (members, self._members)
+
+    def _follow_duplicate(
+        self, before: Task | None, task: Task, changes: Iterator[Change], rows: dict[str, Task]
+    ) -> None:
+        """Check that a task fails at once if it has got the torrent of another one."""
+
+        def torrent(row: Task | None) -> list[str]:
+            is_active = row is not None and (row.seeding or row.state not in FINAL)
+            return re.findall("btih:([0-9a-f]{40})", " ".join(row.spec.urls[:1]).lower()) if row and is_active else []
+
+        others = [torrent(row) for row in rows.values() if row.id != task.id]
+        if not task.result and torrent(task) not in ([], torrent(before)) and torrent(task) in others:
+            accepted, failed = next(changes)
+            assert accepted == task and failed and (failed.state, failed.failures[-1].code) == (TaskState.FAILED, 12)
+            self._worth_telling["task_failed", task.node or ""] += 1
+            rows[task.id] = failed
 
     def _follow_history(
         self, proposal: Proposal, applied: ApplyResult, members: dict[str, Member], policy: ClusterSettings, term: int

@@ -31,7 +31,7 @@ from ariacluster_node.gateway.resolver import Resolver
 from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin, serving
-from tests.support.single_calls import add, remove
+from tests.support.single_calls import add, add_torrent, remove
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
@@ -382,23 +382,6 @@ async def test_removing_a_download_removes_its_children(path: str, tmp_path: Pat
         assert (await ended(downloader, A)).total == 9_000_000
 
 
-async def test_orphaned_children_can_be_removed(downloader: Aria2Downloader, folder: Path, tmp_path: Path) -> None:
-    (content := tmp_path / "content").mkdir()
-    (content / "a").write_bytes(bytes(9_000_000))
-
-    async def begun() -> bool:
-        return (await downloader.poll())[A].total == 9_000_000
-
-    async with torrent.swarm(content / "a", tmp_path / "swarm") as swarm:
-        job = Job(gid=A, urls=(swarm.torrent.magnet,), folder=folder, options={"max-download-limit": "10000"})
-        await add(downloader, job)
-        await until(begun, "the torrent is under way", timeout=30)
-        await downloader._supervisor.rpc.call("aria2.removeDownloadResult", A)
-        assert {gid: download.status for gid, download in (await downloader.poll()).items()} == {A: "active"}
-        await remove(downloader, A)
-    assert await downloader._listed(downloader._supervisor.rpc) == []
-
-
 @pytest.mark.parametrize(
     ("name", "body", "code", "reason"),
     [
@@ -436,7 +419,7 @@ async def test_torrent_and_magnet(downloader: Aria2Downloader, folder: Path, tmp
     other.mkdir()
     async with torrent.swarm(content, tmp_path / "swarm") as swarm:
         for gid, url, place in ((A, swarm.url, folder), (B, swarm.torrent.magnet, other)):
-            await add(downloader, Job(gid=gid, urls=(url,), folder=place))
+            await add_torrent(downloader, Job(gid=gid, urls=(url,), folder=place))
             done = await ended(downloader, gid)
             assert (done.status, done.total, done.completed) == ("complete", 1_000_000, 1_000_000)
             assert os.listdir(place) == ["payload"]
@@ -459,10 +442,9 @@ async def test_hybrid_torrent_leaves_no_padding(
         document = file_of("torrent", swarm.torrent.data, {}) if how == "upload" else None
         urls = {"upload": (), "url": (swarm.url,), "magnet": (swarm.torrent.magnet,)}[how]
         slow = {"max-download-limit": "500K"}
-        await add(downloader, Job(gid=A, urls=urls, folder=folder, document=document, options=slow))
+        await add_torrent(downloader, Job(gid=A, urls=urls, folder=folder, document=document, options=slow))
 
         async def files() -> list[str]:
-            await downloader.poll()  # polling continues the download after the metadata
             detail = await downloader.detail(A)
             return [file.path for file in detail.files if file.path.startswith("payload/")] if detail else []
 
@@ -518,7 +500,7 @@ async def test_aria2_counts_the_pieces_of_selected_files(
         (content / name).write_bytes(os.urandom(size))
     async with torrent.swarm(content, tmp_path / "swarm") as swarm:
         job = Job(gid=A, urls=(swarm.torrent.magnet,), folder=folder, options={"select-file": wanted})
-        await add(downloader, job)
+        await add_torrent(downloader, job)
         done = await ended(downloader, A)
         assert (done.status, done.total, done.completed) == ("complete", total, total)
         assert sorted(path.name for path in folder.rglob("*") if path.is_file() and path.suffix != ".aria2") == files
@@ -538,7 +520,7 @@ async def test_empty_selection_is_an_error(
             "magnet": swarm.torrent.magnet,
             "metalink": metalink(origin, ("a.bin", origin.url("/bytes/4000/a"))),
         }
-        await add(downloader, Job(gid=A, urls=(links[how],), folder=folder, options={"select-file": "3-4"}))
+        await add_torrent(downloader, Job(gid=A, urls=(links[how],), folder=folder, options={"select-file": "3-4"}))
         failed = await ended(downloader, A)
     assert (failed.status, failed.error_code) == ("error", 28)
     assert (
@@ -557,7 +539,7 @@ async def test_seeder_reports_its_upload(downloader: Aria2Downloader, path: str,
         made = await asyncio.to_thread(torrent.make_torrent, content, tracked_by.announce)
         url = tracked_by.publish(made)
         async with torrent.seeder(made, content, tracked_by, tmp_path / "seeder"):
-            await add(downloader, Job(gid=A, urls=(url,), folder=folder, options={"seed-ratio": "1.0"}))
+            await add_torrent(downloader, Job(gid=A, urls=(url,), folder=folder, options={"seed-ratio": "1.0"}))
 
             async def whole() -> bool:
                 download = (await downloader.poll())[A]
@@ -565,7 +547,7 @@ async def test_seeder_reports_its_upload(downloader: Aria2Downloader, path: str,
 
             await until(whole, "it has all")
         async with running(tmp_path / "data2", path) as leecher:
-            await add(leecher, Job(gid=B, urls=(url,), folder=other))
+            await add_torrent(leecher, Job(gid=B, urls=(url,), folder=other))
             assert (await ended(leecher, B)).status == "complete"
             seed = (await downloader.poll())[A]
             assert seed.seeding

@@ -25,7 +25,9 @@ def listed(gid: str, status: str, done: int = 0, total: int = 0, **more: Any) ->
 
 
 def folded(*structs: dict[str, Any]) -> dict[str, Download]:
-    return {root: fold(root, family) for root, family in families(entries([list(structs)])).items()}
+    return {
+        root: fold(root, family) for root, family in families(entries([list(structs)]), {"/metalink": TASK}).items()
+    }
 
 
 def test_plain_download_is_unchanged() -> None:
@@ -40,70 +42,24 @@ def test_error_with_code_and_text() -> None:
     assert (failed.status, failed.error_code, failed.error_message) == ("error", 3, "Resource not found")
 
 
-def test_metadata_is_ignored_once_the_payload_exists() -> None:
-    download = folded(
-        listed("d33c", "active", 3_000, 9_000, following=TASK, downloadSpeed="50", connections="2"),
-        listed(TASK, "complete", 16_384, 16_384, followedBy=["d33c"]),
-    )
-    assert download == {
-        TASK: Download(gid=TASK, status="active", completed=3_000, total=9_000, speed=50, connections=2)
-    }
-
-
-def test_complete_only_when_every_child_is() -> None:
-    parent = listed(TASK, "complete", 600, 600, followedBy=["1", "2"])
-    one = listed("1", "complete", 10, 10, following=TASK)
-    assert folded(one, listed("2", "waiting", following=TASK), parent)[TASK].status == "waiting"
-    assert folded(one, listed("2", "paused", following=TASK), parent)[TASK].status == "paused"
-    whole = folded(parent, one, listed("2", "complete", 20, 20, following=TASK))[TASK]
+def test_metalink_is_complete_only_when_every_file_is() -> None:
+    one = listed("1", "complete", 10, 10, dir="/metalink")
+    for status in ("waiting", "paused", "removed"):
+        assert folded(one, listed("2", status, dir="/metalink"))[TASK].status == status
+    whole = folded(one, listed("2", "complete", 20, 20, dir="/metalink"))[TASK]
     assert (whole.status, whole.completed, whole.total) == ("complete", 30, 30)
 
 
-def test_error_of_one_child_fails_the_download() -> None:
+def test_error_of_one_file_fails_the_metalink() -> None:
     download = folded(
-        listed("2", "active", 1, 20, following=TASK),
-        listed(TASK, "complete", 600, 600, followedBy=["1", "2"]),
-        listed("1", "error", 4, 10, following=TASK, errorCode="3", errorMessage="Resource not found"),
-    )
-    assert (download[TASK].status, download[TASK].error_code) == ("error", 3)
-    assert download[TASK].error_message == "Resource not found"
-
-
-def test_grandchildren_belong_to_the_download() -> None:
-    """A Metalink document at a URL that names a torrent: document, .torrent (belongsTo), payload."""
-    download = folded(
-        listed("3", "active", 2, 4, following="2"),
-        listed("1", "waiting", 0, 4, following=TASK),
-        listed(TASK, "complete", 600, 600, followedBy=["1"]),
-        listed("2", "complete", 99, 99, belongsTo="1", followedBy=["3"]),
-    )
-    assert set(download) == {TASK}
-    assert (download[TASK].status, download[TASK].completed, download[TASK].total) == ("active", 2, 8)
-
-
-def test_orphaned_children_keep_the_parent_gid() -> None:
-    download = folded(listed("1", "active", 1, 10, following=TASK), listed("2", "complete", 10, 10, following=TASK))
-    assert set(download) == {TASK}
-    assert (download[TASK].status, download[TASK].completed) == ("active", 11)
-
-
-def test_removed_child_never_looks_complete() -> None:
-    parent = listed(TASK, "complete", 600, 600, followedBy=["1", "2"])
-    one = listed("1", "complete", 10, 10, following=TASK)
-    assert folded(parent, one)[TASK].status == "removed"
-    gone = listed("2", "removed", 1, 10, following=TASK, errorCode="31")
-    assert (folded(parent, one, gone)[TASK].status, folded(parent, one, gone)[TASK].error_code) == ("removed", 31)
+        listed("2", "active", 1, 20, dir="/metalink"),
+        listed("1", "error", 4, 10, dir="/metalink", errorCode="3", errorMessage="Resource not found"),
+    )[TASK]
+    assert (download.status, download.error_code, download.error_message) == ("error", 3, "Resource not found")
 
 
 def test_unrelated_downloads_stay_separate() -> None:
     download = folded(
-        listed("1", "active", following=TASK),
-        listed("bb", "waiting"),
-        listed(TASK, "complete", followedBy=["1"]),
-        listed("cc", "error", errorCode="1"),
+        listed("1", "active", dir="/metalink"), listed("bb", "waiting"), listed("cc", "error", errorCode="1")
     )
     assert {gid: one.status for gid, one in download.items()} == {TASK: "active", "bb": "waiting", "cc": "error"}
-
-
-def test_cycle_terminates() -> None:
-    assert len(folded(listed("1", "active", following="2"), listed("2", "active", following="1"))) == 2

@@ -228,3 +228,18 @@ def test_seeding_keeps_its_counts_and_stays_ended_if_one_side_has_ended_it() -> 
     )
     assert not combined(common=seeds, here=here, there=[c.StopSeeding(T)])[0].seeding
     assert not combined(common=seeds, here=[c.StopSeeding(T)], there=[c.Pause(T)])[0].seeding
+
+
+@pytest.mark.parametrize("is_relinked", [False, True])
+def test_torrent_that_was_found_alone_is_kept_for_its_link(is_relinked: bool) -> None:
+    torrent, metadata = Document(kind="torrent", digest="0" * 64, name="f"), FileEntry("f.torrent", 9)
+    there = c.Relink(T, ("http://other/file",)) if is_relinked else c.Pause(T)
+    task, _ = combined(here=[c.RecordDocument(T, 1, torrent, metadata, 5)], there=[there])
+    assert (task.metadata, task.torrent) == (metadata, None if is_relinked else torrent)
+
+
+def test_torrent_of_another_node_is_no_duplicate() -> None:
+    magnet = TaskSpec(urls=(f"magnet:?xt=urn:btih:{'a' * 40}",))
+    _, table = apart(c.Submit("other", magnet))
+    play(table.state, [c.Submit("first", magnet), c.Submit("second", magnet)], table)
+    assert [table.state.tasks[one].state for one in ("first", "second")] == ["pending", "failed"]

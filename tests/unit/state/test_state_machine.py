@@ -13,7 +13,9 @@ from ariacluster.domain.task import (
     Checkpoint,
     CopyJob,
     CopyState,
+    Document,
     FailureKind,
+    FileEntry,
     Result,
     Task,
     TaskSpec,
@@ -51,6 +53,7 @@ from ariacluster_node.state.commands import (
     Move,
     Pause,
     Proposal,
+    RecordDocument,
     RecordIncident,
     RecordLeader,
     RecordMerge,
@@ -378,6 +381,7 @@ def test_queued_tasks_of_a_node_are_listed_newest_first() -> None:
 
 
 EVERY = [
+    RecordDocument("t", 1, Document(kind="torrent", digest="0" * 64, name="f"), FileEntry("f.torrent", 9)),
     Submit("u", SPEC), SetFileInfo("t", 7), GIVEN, Move("t", 2, "a", ""), HandoffDone("t", 1), Start("t", 1), Pause("t"),
     Complete("t", 1, RESULT), FAIL, Release("t", 1, "Gone."), Resume("t"), Retry("t"), Relink("t", ()), Edit("t", SPEC, 0),
     Cancel("t"), Withdraw("t", 1, "No tag."), CompleteEarlier("t", 1, "a", RESULT),

@@ -228,8 +228,8 @@ def test_linked_document_with_passkey_is_not_used_with_a_new_proxy(options: dict
     assert life.row.document == (document if is_kept else None)
 
 
-def test_retry_forgets_linked_document() -> None:
-    life = Life(SetFileInfo("t", document=Document(kind="torrent", digest="0" * 64, name="film")), Cancel("t"))
+def test_retry_forgets_linked_metalink() -> None:
+    life = Life(SetFileInfo("t", document=Document(kind="metalink", digest="0" * 64, name="film")), Cancel("t"))
     assert life.commit(Retry("t")) is None
     assert life.row.document is None
 
