@@ -64,7 +64,8 @@ class Bench:
         """Return the download when it has ended. Raises the error of aria2."""
         named = {name.replace("_", "-"): value for name, value in options.items()}
         job = Job(gid=GID, urls=urls, folder=self._folder, options=named, document=document)
-        await add_torrent(self.downloader, job)
+        if plain := await add_torrent(self.downloader, job):
+            return plain
 
         async def ended() -> Download | None:
             download = (await self.downloader.poll()).get(GID)

@@ -14,16 +14,20 @@ async def add(downloader: Downloader, job: Job) -> None:
         raise error
 
 
-async def add_torrent(downloader: Downloader, job: Job) -> None:
-    """Add a job, and start the content of the torrent behind its link, as the worker does."""
+async def add_torrent(downloader: Downloader, job: Job) -> Download | None:
+    """Add a job, and start the content of the torrent behind its link, as the worker does. Return the download if
+    it has ended without one."""
 
     async def stopped() -> Download | None:
         download = (await downloader.poll())[job.gid]
         return None if download.status in ("active", "waiting") else download
 
     await add(downloader, job)
-    if job.urls and (download := await until(stopped, "the link has been fetched", timeout=30)) and download.fetched:
-        await add(downloader, replace(job, linked_document=download.fetched.file))
+    download = await until(stopped, "the link has been fetched", timeout=30) if job.urls else None
+    if download is None or download.fetched is None:
+        return download
+    await add(downloader, replace(job, linked_document=download.fetched.file))
+    return None
 
 
 async def remove(downloader: Downloader, gid: str) -> None:

@@ -56,6 +56,12 @@ async def files_of(node: Node, task: Any) -> dict[str, bytes]:
     return await asyncio.to_thread(files_in, Path(node.downloads, task["dir"]))
 
 
+async def rpc(node: Node, method: str, *params: object) -> Any:
+    return (await steps.ask(node, "POST", "/jsonrpc", {"id": 1, "method": f"aria2.{method}", "params": params}))[
+        "result"
+    ]
+
+
 async def test_bare_magnet_uses_the_trackers_of_its_options(cluster: Cluster, swarm: Swarm) -> None:
     node, info_hash = cluster.nodes[0], swarm.torrent.infohash
     async with origin.serving() as web:
@@ -70,6 +76,24 @@ async def test_bare_magnet_uses_the_trackers_of_its_options(cluster: Cluster, sw
     assert (files, read_torrent(saved).info_hash, b"secret" in saved) == (FILES, info_hash, False)
     done = await stopped(node, task)
     assert (done["name"], done["total_bytes"], done["attempt"]) == ("pack", swarm.torrent.total, 1)
+    [gid] = (await rpc(node, "tellStatus", task["id"]))["followedBy"]
+    status = await rpc(node, "tellStatus", gid)
+    assert [file["path"].removeprefix(f"{status['dir']}/") for file in status["files"]] == list(FILES)
+    assert status["totalLength"] == status["completedLength"] == str(swarm.torrent.total)
+
+
+async def test_web_seed_of_a_magnet_replaces_its_peers(cluster: Cluster, swarm: Swarm) -> None:
+    node = cluster.nodes[2]
+    async with origin.serving() as web:
+        for path, content in FILES.items():
+            web.put(f"/{path}", content)
+        link = f"{swarm.torrent.magnet}&ws={quote(web.url('/'), '')}"
+        task = await stopped(node, await add(node, link, pause_metadata="true"))
+        assert not web.requests
+        await steps.ask(node, "PATCH", f"/tasks/{task['id']}", {"options": {"bt-exclude-tracker": "*"}})
+        await steps.ask(node, "POST", f"/tasks/{task['id']}/resume")
+        assert await files_of(node, task) == FILES
+        assert web.requests
 
 
 @pytest.mark.parametrize("save", ["true", "false"])
@@ -78,6 +102,8 @@ async def test_metadata_only_gets_no_content(cluster: Cluster, swarm: Swarm, sav
     task = await add(node, swarm.torrent.magnet, bt_metadata_only="true", bt_save_metadata=save, seed_ratio="1")
     found = {name: read_torrent(data).trackers for name, data in (await files_of(node, task)).items()}
     assert found == ({f"{swarm.torrent.infohash}.torrent": ((swarm.tracker.announce,),)} if save == "true" else {})
+    status = await rpc(node, "tellStatus", task["id"])
+    assert (status["status"], status.get("followedBy"), len(status["files"])) == ("complete", None, 1)
 
 
 async def test_document_that_is_not_followed_is_the_file(cluster: Cluster, swarm: Swarm) -> None:
@@ -108,6 +134,8 @@ async def test_dry_run_finds_the_size_and_has_no_file(cluster: Cluster, swarm: S
         assert await files_of(node, done) == await files_of(other, done) == {}
         assert (await steps.ask(other, "GET", f"/tasks/{done['id']}/files"))["files"] == []
         assert (await steps.read(other, f"/tasks/{done['id']}/files/1"))[0] == 404
+        status = await rpc(node, "tellStatus", done["id"])
+        assert (status["status"], status["totalLength"], len(status["files"])) == ("complete", str(10**9), 1)
         listed = await steps.add_metalink(node, web, {"a": b"one", "b": b"four"}, dir="dry", options=dry)
         assert (await files_of(node, listed), (await stopped(node, listed))["total_bytes"]) == ({}, 7)
         for url, code in ((web.url("/nothing"), 3), (swarm.torrent.magnet, 1)):
@@ -123,6 +151,8 @@ async def test_running_torrent_takes_another_selection_and_no_duplicate(cluster:
     for link in (swarm.url, swarm.torrent.magnet):
         second = await stopped(other, await add(other, link))
         assert (second["status"], [failure["error_code"] for failure in second["failures"]]) == ("failed", [12])
+    status = await rpc(other, "tellStatus", await rpc(other, "addUri", [swarm.torrent.magnet]))
+    assert (status["status"], status["errorCode"]) == ("error", "12")
     await steps.ask(
         node, "PATCH", f"/tasks/{task['id']}", {"options": {"select-file": "4,2", "max-download-limit": None}}
     )

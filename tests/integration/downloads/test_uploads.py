@@ -55,7 +55,7 @@ async def test_only_the_selected_files_of_a_torrent_count(tmp_path: Path) -> Non
             return bool(task["completed_bytes"])
 
         await until(begun, "it is downloading", timeout=30)
-        assert (await one.get(path))[1]["total_bytes"] == 3 * PIECE
+        assert (await one.get(path))[1]["total_bytes"] == 700_001, "the file, not its three pieces"
         await two.call("PATCH", path, {"options": {"select-file": "1-2", "max-download-limit": None}})
         [done] = await cluster.finished([first["id"]])
         assert done["status"] == "completed", done["failures"]

@@ -73,6 +73,8 @@ def allowed_actions(task: TaskResource) -> list[str]:
         actions[:0] = ["resume_seeding", "stop_seeding"] if task.seeding == "paused" else ["stop_seeding"]
     if task.status == "canceled" and task.locations:
         actions.append("delete")
+    if task.result and not task.result.file_count:  # a dry run
+        return ["remove"]
     if task.result and not task.locations:
         actions = [action for action in actions if action not in ("share", "copy", "move", "edit_delivery")]
     return ["retry", *actions] if task.can_retry_copies else actions
