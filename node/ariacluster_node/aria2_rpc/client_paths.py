@@ -4,13 +4,14 @@ The download folder has several names. A task keeps the client's spelling, becau
 """
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute, output_path
 from ariacluster.domain.task import ClientPaths, Task, TaskSpec
-from ariacluster.domain.task_validation import MAX_PATH_CHARS, validate_folder
+from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_document, validate_folder
+from ariacluster.domain.url_parser import lower, split
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState
 
@@ -40,19 +41,27 @@ def resolve(path: str, state: ClusterState) -> ClientPaths:
     )
 
 
+def names_its_files(urls: Sequence[str], options: Mapping[str, str]) -> bool:
+    """Return whether `out` doesn't apply, because the download is the content of a torrent or Metalink."""
+    if not urls or (link := split(urls[0])).scheme in ("magnet", "urn"):
+        return True
+    kind = "torrent" if lower(link.path).endswith(".torrent") else "metalink"
+    return is_document(urls[0]) and options.get(f"follow-{kind}") != "false" and not options.get("checksum")
+
+
 def path_fields(
-    options: Mapping[str, str], state: ClusterState, task: Task | None = None, *, is_document: bool
+    options: Mapping[str, str], state: ClusterState, task: Task | None = None, *, has_names: bool
 ) -> tuple[dict[str, Any], ClientPaths | None]:
     """Return the fields `dir` and `out` for a client's options, and their spelling. `task`: the one that they change.
-    `is_document`: it is a torrent or Metalink, which names its own files."""
+    `has_names`: see `names_its_files`."""
     dir = options.get("dir") or ("" if task else state.settings.rpc_options.get("dir", ""))
     if not dir and "out" not in options:
         return {}, None
     paths = resolve(dir, state) if dir else _paths_of(task.spec) if task else _UNSET
     out = options.get("out", path_options(task).get("out", "") if task else "")
-    subfolder, _, name = ("" if is_document else output_path(out, "out")).rpartition("/")
+    subfolder, _, name = ("" if has_names else output_path(out, "out")).rpartition("/")
     fields: dict[str, Any] = {"dir": "/".join(filter(None, (paths.folder, subfolder)))}
-    if not is_document:
+    if not has_names:
         fields["out"] = name or None
     return fields, ClientPaths(root=paths.root, dir=paths.dir or paths.root, folder=paths.folder, out=out)
 

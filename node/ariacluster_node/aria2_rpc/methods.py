@@ -11,7 +11,6 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, Unavailable, UnknownOutcome
 from ariacluster.domain.task import FINAL, TRANSITIONS, Seeding, Task, TaskState
 from ariacluster.domain.torrent import add_web_seeds
@@ -19,7 +18,7 @@ from ariacluster.protocol.access import Scope
 from ariacluster.protocol.requests import RelinkRequest, TaskCreate, TaskPatch
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc import options as aria2_options
-from ariacluster_node.aria2_rpc.client_paths import path_fields
+from ariacluster_node.aria2_rpc.client_paths import names_its_files, path_fields
 from ariacluster_node.aria2_rpc.errors import RpcError, RpcUnavailable
 from ariacluster_node.aria2_rpc.gids import find_download, gid_of, is_metadata, paired_gid
 from ariacluster_node.aria2_rpc.global_options import GlobalOptions
@@ -287,10 +286,9 @@ class Aria2Methods:
         if repeats := await self._find_repeated(urls, wanted):
             request = self._services.submissions.request_of(repeats)
             urls[:], wanted = aria2_options.restore_secrets(urls, wanted, repeats, request)
-        is_document = not urls or any(map(task_validation.is_document, urls))
         merged = self._global_options.add_to(wanted, urls, is_admin=_IS_ADMIN.get(), is_retry=repeats is not None)
         fields = aria2_options.task_fields(merged, has_checksums=not urls or urls[0].startswith("magnet:"))
-        place, paths = path_fields(wanted, self._replica.state, is_document=is_document)
+        place, paths = path_fields(wanted, self._replica.state, has_names=names_its_files(urls, merged))
         create = TaskCreate(**source, **fields, **place, paused=wanted.get("pause") == "true", force=True)
         try:
             task_ids = await self._services.submissions.submit_from_rpc(create, task_id, paths, repeats)
@@ -490,7 +488,8 @@ class Aria2Methods:
             raise RpcError(f"Cannot change option for GID#{gid_of(task)}")
         wanted, is_document = aria2_options.normalized(options), is_document_link(task)
         fields = aria2_options.patch_fields(wanted, task, has_checksums=is_document)
-        place, paths = path_fields(wanted, self._replica.state, task, is_document=is_document)
+        has_names = names_its_files(task.spec.urls, task.spec.options | wanted)
+        place, paths = path_fields(wanted, self._replica.state, task, has_names=has_names)
         await self._services.submissions.edit(task.id, TaskPatch(**fields, **place), paths)
         return "OK"
 

@@ -61,6 +61,19 @@ async def test_taken_name_without_renaming_is_error_13(cluster: Cluster, web: Or
     assert path.read_bytes() == b"new"
 
 
+async def test_files_of_a_metalink_share_their_folder(cluster: Cluster, web: Origin) -> None:
+    node, files = cluster.nodes[0], {f"album/{name}": name.encode() for name in "abcd"}
+    entries = "".join(
+        f'<file name="{path}"><url>{web.put(f"/{path}", data)}</url></file>' for path, data in files.items()
+    )
+    document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{entries}</metalink>'.encode()
+    for gid in await rpc(node, "addMetalink", b64encode(document).decode(), {"dir": "music"}):
+        await steps.completed(node, {"id": gid})
+    assert {path for one in cluster.nodes for path in steps.user_files(one.downloads) if "music" in path} == {
+        f"music/{path}" for path in files
+    }
+
+
 async def test_index_out_names_the_files_of_a_torrent(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
     node = cluster.nodes[0]
     (tmp_path / "Pack").mkdir()

@@ -51,7 +51,7 @@ async def test_client_reads_back_what_it_has_set(site: FakeSite, rpc: RpcClient,
 )
 async def test_folder_elsewhere_is_refused_with_the_valid_ones(rpc: RpcClient, dir: str) -> None:
     gid, torrent = await rpc.call("addUri", [URL]), base64.b64encode(TORRENT).decode()
-    for call in (("addUri", [URL]), ("addTorrent", torrent, []), ("changeOption", gid), ("changeGlobalOption",)):
+    for call in (("addUri", [URL]), ("addTorrent", torrent, [URL]), ("changeOption", gid), ("changeGlobalOption",)):
         assert "/downloads, /mnt, /mnt/nas" in await rpc.call(*call, {"dir": dir})
 
 
@@ -68,6 +68,13 @@ async def test_name_that_leaves_its_folder_is_refused(rpc: RpcClient, path: str)
 )
 async def test_odd_name_is_cleaned_up(rpc: RpcClient, out: str, name: str) -> None:
     assert await shown(rpc, await rpc.call("addUri", [URL], {"out": out})) == ("/downloads", out, f"/downloads/{name}")
+
+
+async def test_out_names_a_torrent_only_if_it_is_not_followed(site: FakeSite, rpc: RpcClient) -> None:
+    for follow, expected in (("false", ("sub", "b.torrent")), ("true", ("", None))):
+        gid = await rpc.call("addUri", ["http://origin/a.torrent"], {"out": "sub/b.torrent", "follow-torrent": follow})
+        spec = site.nodes["m"].task(gid).spec
+        assert (spec.dir, spec.out) == expected
 
 
 async def test_paths_follow_changes(rpc: RpcClient) -> None:
