@@ -83,7 +83,7 @@ START = 1_000_000
 SPECS = (
     TaskSpec(urls=("https://User@Three/f?q=1", "ftp://[2001:db8::1]/f"), options={"split": "3"}, headers=("A: b",)),
     TaskSpec(
-        urls=("magnet:?xt=urn:btih:" + "5" * 40,),
+        urls=("urn:sha256:d",),
         options={"seed-ratio": "1"},
         document=Document(kind="torrent", digest="d", name="n"),
     ),

@@ -98,9 +98,6 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         _cap_option(options, "split", SPLIT, job.connections * hosts)
     if job.document and job.document.padding:
         options[SELECT_FILE] = exclude_padding(options.get(SELECT_FILE), job.document.padding)
-    if SELECT_FILE in options:
-        # Pieces can overlap files that are not selected. These fragments are needed to seed, and to select more later.
-        options["bt-remove-unselected-file"] = "false"
     if should_seed(job):
         options |= {"seed-ratio": "0", "seed-time": _TEN_YEARS}  # the worker decides when seeding ends
     if job.seed_only:

@@ -223,7 +223,7 @@ def status_of(
     if info_hash:
         status |= {"infoHash": info_hash, "numSeeders": str(current.seeders)}
         if state not in STOPPED:
-            status["seeder"] = _flag(has_arrived and state == "active")
+            status["seeder"] = _flag(has_arrived)
         if not wanted or "bittorrent" in wanted:
             status["bittorrent"] = _bittorrent(task, torrent)
     return _only(status, wanted)

@@ -136,10 +136,11 @@ class HandoffTarget:
             senders = senders_of(current, folders_of(self._replica.state.members))
             return FilesRef(current.id, FilesKind.STORED, result.manifest), senders
 
-        limit = int(aria2_options.size().normalize(task.spec.options.get("max-download-limit", "0")))
-        listing = await self._fetch(
-            task, PeerSource(self._peers, locate), Throttle(lambda: limit), self._bandwidth.throttle
-        )
+        def limit() -> int:
+            options = self._replica.state.tasks.get(task.id, task).spec.options  # it changes without a new attempt
+            return int(aria2_options.size().normalize(options.get("max-download-limit", "0")))
+
+        listing = await self._fetch(task, PeerSource(self._peers, locate), Throttle(limit), self._bandwidth.throttle)
         if result is None or [(file.size, file.length) for file in listing.files] != [(result.total_bytes,) * 2]:
             raise NotFound("failure.copy")
         modified = listing.files[0].modified if task.spec.options.get("remote-time") == "true" else 0

@@ -128,7 +128,7 @@ async def test_edited_file_ends_seeding_and_is_not_repaired(cluster: Cluster, tm
 
 async def test_speed_limit_changes_without_a_second_request(cluster: Cluster, web: Origin) -> None:
     node, path = cluster.nodes[0], "/bytes/8000000/limited"
-    task = await add(node, web.url(path, ranges=0), options={"max-download-limit": "50K"})
+    task = await add(node, web.url(path, ranges=0), options={"max-download-limit": "50K", "split": "1"})
     await task_when(node, task, lambda found: found["completed_bytes"], "it downloads")
     requests = web.requests[path]
     options = {"bt-max-peers": "9", "max-tries": "9", "min-split-size": "1M", "use-head": "true"}

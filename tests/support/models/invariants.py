@@ -20,6 +20,7 @@ from ariacluster.domain.task import (
     NO_DATA,
     TRANSITIONS,
     FailureKind,
+    Seeding,
     Task,
     TaskSpec,
     TaskState,
@@ -61,6 +62,7 @@ from ariacluster_node.state.commands import (
     SetNodeLimits,
     SetQueuePosition,
     Start,
+    StopSeeding,
     Submit,
     TaskCommand,
     Undrain,
@@ -81,6 +83,9 @@ AGE_MS = 30 * 60 * 1000
 HOUR_MS = 60 * 60 * 1000
 USELESS = {8, 10, 32, 104, 108}
 """aria2 codes that make the partial data unusable."""
+
+NO_SEEDING = {"seed-ratio": ""}
+"""Hides the only option of the generated tasks that changes without a restart."""
 
 EDGES = {(source, move.target) for move in TRANSITIONS.values() for source in move.sources}
 
@@ -304,6 +309,8 @@ class Witness:
             _judge_end(command, before, after, at)
         elif isinstance(command, Complete | CompleteEarlier):
             files = copy_rules.judge_download(before, after, self._members)
+            if before.torrent and "seed-ratio" in before.spec.options:
+                files["seeding"] = Seeding.ACTIVE
             assert after == msgspec.structs.replace(before, **_expected(command, before, at) | files), command
         else:
             assert after == msgspec.structs.replace(before, **_expected(command, before, at)), command
@@ -332,8 +339,8 @@ class Witness:
         if before.state is P and old.not_before != new.not_before:
             kept["not_before"] = due
         if before.state in ASSIGNED:
-            text = (old.options, old.headers, old.checksum) != (
-                new.options,
+            text = (old.options | NO_SEEDING, old.headers, old.checksum) != (
+                new.options | NO_SEEDING,
                 new.headers,
                 new.checksum,
             )
@@ -415,7 +422,7 @@ def _expected_event(command: TaskCommand, change: Change) -> tuple[str, str] | N
             word = "attempt_failed"
         case Release():
             word = "released" if command.only_if_idle else "lost"
-        case SetCheckpoint() | SetFileInfo() | HandoffDone() | SetQueuePosition():
+        case SetCheckpoint() | SetFileInfo() | HandoffDone() | SetQueuePosition() | StopSeeding():
             return None
         case Complete() | CompleteEarlier() if after and after.state is TaskState.DELIVERING:
             return None
@@ -500,13 +507,16 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
             rest = {"not_before": 0, "updated_at": at, "reason": message("released.completed", n=command.attempt)}
             files = {"node": command.node, "result": command.result, **NO_DATA}
             return {"state": TaskState.COMPLETED, **files, **rest}
+        case Pause() | Resume() | StopSeeding() if row.seeding:
+            seeding = {Pause: Seeding.PAUSED, Resume: Seeding.ACTIVE, StopSeeding: Seeding.NONE}[type(command)]
+            return {"seeding": seeding, "updated_at": at}
         case Pause():
             return {"state": TaskState.PAUSED, "reason": "", "not_before": 0, "updated_at": at}
         case Resume():
             return {"state": P, "not_before": due, "updated_at": at}
         case Retry() if row.state in DOWNLOADED:
             files = {"result": None, "copies": copy_rules.user_jobs(row), "delivery_due": False}
-            return {"state": P, "source": "", "validator": "", **files, **restarts}
+            return {"state": P, "seeding": Seeding.NONE, "source": "", "validator": "", **files, **restarts}
         case Retry():
             return {"state": P, **restarts}
         case Relink():
@@ -515,7 +525,14 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
             spec = msgspec.structs.replace(relinked, urls=command.urls, headers=headers, document=None)
             return {"state": P, "spec": spec, "validator": "", "source": "", "not_before": due, **restarts}
         case Cancel():
-            return {"state": TaskState.CANCELED, "reason": "", "not_before": 0, **NO_DATA, "updated_at": at}
+            return {
+                "state": TaskState.CANCELED,
+                "seeding": Seeding.NONE,
+                "reason": "",
+                "not_before": 0,
+                **NO_DATA,
+                "updated_at": at,
+            }
     raise AssertionError(command)
 
 
@@ -613,9 +630,11 @@ def expected_refusal(
         case Start() | HandoffDone() | Fail() | Release() | Withdraw():
             return None if working and command.attempt == row.attempt else "stale_attempt"
         case Pause():
-            allowed = unfinished
+            allowed = unfinished or row.seeding is Seeding.ACTIVE
         case Resume():
-            allowed = row.state is TaskState.PAUSED
+            allowed = row.state is TaskState.PAUSED or row.seeding is Seeding.PAUSED
+        case StopSeeding():
+            allowed = bool(row.seeding)
         case Retry():
             allowed = row.state in {TaskState.FAILED, TaskState.CANCELED, *DOWNLOADED}
         case Relink():

@@ -5,10 +5,8 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.aria2.command_line import global_options
-from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.aria2.download_options import Aria2Job, options_of, should_seed
 from ariacluster_node.aria2.interface import Aria2Limits
-from ariacluster_node.storage.interface import StagedFile
 
 ONE = ("http://a/x",)
 TWO = ("http://a/x", "https://a:8443/x", "http://b/x")
@@ -78,13 +76,11 @@ def test_options_decide_whether_to_seed(options: dict[str, str], seeds: bool) ->
     assert should_seed(Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)) is seeds
 
 
-def test_unselected_files_are_removed_only_if_they_would_be_published() -> None:
-    def removes(*files: StagedFile) -> object:
-        document = DocumentFile(kind="torrent", data=b"", files=files)
-        job = Aria2Job(gid="a", urls=(), folder=Path("/f"), document=document, options={"select-file": "1"})
-        return options_of(job)["bt-remove-unselected-file"]
-
-    assert (removes(), removes(StagedFile("a", "a"))) == ("true", "false")
+def test_parts_of_unselected_files_stay_for_seeding() -> None:
+    options = {"select-file": "1", "bt-remove-unselected-file": "true"}
+    assert "bt-remove-unselected-file" not in options_of(
+        Aria2Job(gid="a", urls=ONE, folder=Path("/f"), options=options)
+    )
 
 
 def test_limits_are_valid_for_aria2() -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from ariacluster.domain.task import TaskSpec
+from ariacluster.protocol.requests import TaskPatch
 from ariacluster_node.aria2.interface import Download
 from ariacluster_node.gateway.origin_probe import Probe
 from ariacluster_node.state.commands import Assign, Cancel, Remove, SetFolder, Submit
@@ -84,3 +85,11 @@ async def test_reuse_obeys_the_speed_limit_and_can_be_canceled(site: FakeSite) -
         await site.commit(Cancel(NEW))
         await until(lambda: not node.storage.staging and not node.worker.progress())
     assert not node.storage.published
+
+
+async def test_reuse_follows_a_change_of_the_speed_limit(site: FakeSite) -> None:
+    node = await assign(site, options={"max-download-limit": "1"})
+    async with working(node):
+        await until(lambda: NEW in node.worker.progress() and node.worker.progress()[NEW].total == len(CONTENT))
+        await node.submissions.edit(NEW, TaskPatch(options={"max-download-limit": None}))
+        await until(lambda: node.status_of(NEW)() == "completed")
