@@ -415,6 +415,12 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return info_hash_of(link) if link[:7].lower() == "magnet:" else ""
 
     @property
+    def result_bytes(self) -> int:
+        """The size of its result, without the file that `bt-save-metadata` has added to a torrent."""
+        total = self.result.total_bytes if self.result else 0
+        return min(total, self.size) if self.metadata and self.torrent and self.size else total
+
+    @property
     def is_dry_run(self) -> bool:
         """Whether it has completed without any file, because of `dry-run` or `bt-metadata-only`."""
         return self.result is not None and not self.result.file_count

@@ -182,7 +182,7 @@ def status_of(
     current = progress if state == "active" else _NO_PROGRESS
     has_arrived = task.state is TaskState.COMPLETED
     if task.result is not None:
-        total = downloaded = task.result.total_bytes
+        total = downloaded = task.result_bytes
     else:
         total, downloaded = task.size if task.torrent else progress.total or task.size, progress.completed
     torrent, info_hash = contents.torrent if contents else None, _info_hash(task)

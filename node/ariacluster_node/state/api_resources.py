@@ -38,13 +38,12 @@ def task_resource(
     """Return a task with the latest progress of its node. `names` maps node ids to names."""
     done, total, speed = 0, 0, 0
     if task.result is not None:
-        done = total = task.result.total_bytes
+        done = total = task.result_bytes
     elif progress is not None and progress.attempt == task.attempt:
         done, total, speed = progress.completed, progress.total, progress.speed
+        if task.torrent and task.size:  # aria2 counts whole pieces
+            done, total = min(done, task.size), task.size
     total = total or task.size
-    if task.torrent and task.size:  # aria2 counts whole pieces, and a result may include the saved metadata
-        total = min(total, task.size) if task.result else task.size
-        done = min(done, total)
     live = progress is not None and task.state is TaskState.DOWNLOADING
     node = task.node if task.state is not TaskState.PENDING else None
     upload = progress if progress and progress.attempt == task.attempt and (live or task.seeder) else None
