@@ -97,7 +97,11 @@ def expected_refusal(command: Command, task: Task | None, members: Members) -> s
             has_jobs = any(copy.job >= CopyJob.USER for copy in task.copies)
             code, allowed = "invalid_transition", task.delivery_due or has_jobs
         case Edit(_, spec):
-            if task.state in STOPPED or replace(task.spec, deliver_to=spec.deliver_to, copies=spec.copies) != spec:
+            options = spec.options if task.seeding else task.spec.options
+            if (
+                task.state in STOPPED
+                or replace(task.spec, options=options, deliver_to=spec.deliver_to, copies=spec.copies) != spec
+            ):
                 return "invalid_transition"
             ends_empty = task.state is TaskState.DELIVERING and not (spec.deliver_to or holders(task, members))
             allowed = spec == task.spec or (command.expected_hash == spec_hash(task.spec) and not ends_empty)

@@ -27,6 +27,9 @@ def check(state: ClusterState) -> None:
         expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
         assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"
     assert state.watched.keys() == {row.id for row in rows.values() if is_watched(row)}
+    assert state.seeding.keys() == {row.id for row in rows.values() if row.seeding and row.state in DOWNLOADED}
+    seeders = {task_id: node for node, task_ids in state.seeders.items() for task_id in task_ids}
+    assert seeders == {row.id: row.seeder for row in rows.values() if row.seeder}
     _check_assigned(state)
     _check_connections(state)
     _check_queue(state)

@@ -84,8 +84,8 @@ HOUR_MS = 60 * 60 * 1000
 USELESS = {8, 10, 32, 104, 108}
 """aria2 codes that make the partial data unusable."""
 
-NO_SEEDING = {"seed-ratio": ""}
-"""Hides the only option of the generated tasks that changes without a restart."""
+NO_RESTART = {"seed-ratio": "", "max-download-limit": ""}
+"""Hides those options of the tests that change without a restart."""
 
 EDGES = {(source, move.target) for move in TRANSITIONS.values() for source in move.sources}
 
@@ -339,8 +339,8 @@ class Witness:
         if before.state is P and old.not_before != new.not_before:
             kept["not_before"] = due
         if before.state in ASSIGNED:
-            text = (old.options | NO_SEEDING, old.headers, old.checksum) != (
-                new.options | NO_SEEDING,
+            text = (old.options | NO_RESTART, old.headers, old.checksum) != (
+                new.options | NO_RESTART,
                 new.headers,
                 new.checksum,
             )
