@@ -74,7 +74,7 @@ async def test_wrong_clock_of_one_node_delays_nobody() -> None:
             node.node_status.update(StatusReport(node=other.me.id, clock=other.clock.machine_now()))
         node.clock.correct(node.replica.state.members, site.consensus.leader)
 
-    busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5)
+    busy = Fail("t", 1, FailureKind.THROTTLED, 29, "status=503", 0.5, retry_after=1000)
     assert await wrong.replica.propose([busy]) == [None]
     await site.settled()
     state = right[0].replica.state

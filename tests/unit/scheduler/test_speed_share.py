@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.settings import ClusterSettings, SlowMode
 from ariacluster.domain.speed_limit import current_limit, parse_hours
-from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares, Use, divide
+from ariacluster_node.scheduler.speed_share import SHARE_VALID_S, SpeedShares, UploadShares, Use, divide
 from ariacluster_node.state.commands import UpdateSettings
 from ariacluster_node.system.status_report import Progress, StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode
@@ -99,3 +99,13 @@ async def test_leader_keeps_the_share_of_a_silent_node(site: FakeSite) -> None:
     leader.node_status.update(StatusReport(node=other.me.id))
     assert shares.update() > 900_000
     assert shares.update() + shares.share_of(other.me.id) <= 1_000_000
+
+
+async def test_upload_limit_goes_to_the_nodes_that_upload(site: FakeSite) -> None:
+    await site.commit(UpdateSettings(ClusterSettings(upload_limit=1_000)))
+    other, leader = sorted(site.nodes.values(), key=lambda node: node.replica.is_active_leader)
+    shares = UploadShares(leader.replica, leader.node_status, site.clock)
+    leader.node_status.update(StatusReport(node=leader.me.id, upload_speed=500))
+    assert shares.update() == 500, "the silent node may still upload"
+    leader.node_status.update(StatusReport(node=other.me.id, download_speed=9_000))
+    assert (shares.update(), shares.share_of(other.me.id)) == (950, 50)
