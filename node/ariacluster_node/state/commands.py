@@ -300,10 +300,10 @@ class RecordSeeding(msgspec.Struct, frozen=True, tag="record_seeding"):
 
 
 class StopSeeding(msgspec.Struct, frozen=True, tag="stop_seeding"):
-    """End the seeding of a torrent; its files stay. `attempt`: 0 matches any. `reason`: set if it can't continue."""
+    """End the seeding of a torrent; its files stay. `attempt`: None matches any. `reason`: set if it can't continue."""
 
     task: str
-    attempt: int = 0
+    attempt: int | None = None
     reason: str = ""
 
 

@@ -269,7 +269,7 @@ def _record_seeding(state: ClusterState, task: Task, command: RecordSeeding, _at
 
 
 def _stop_seeding(state: ClusterState, task: Task, command: StopSeeding, at: int) -> Outcome:
-    if command.attempt not in (0, task.attempt):
+    if command.attempt not in (None, task.attempt):
         return state.stale_attempt(task, command.attempt)
     if not task.seeding:
         return Refusal("invalid_transition", message("refused.not_seeding", id=task.id))
