@@ -255,7 +255,7 @@ async def test_lists_follow_the_life_of_a_download(site: FakeSite, rpc: RpcClien
         (B, "error", "3"),
         (A, "complete", "0"),
     ]
-    assert stopped[0]["errorMessage"].startswith(to_text("failure.not_found")), "a sentence, not its code"
+    assert stopped[0]["errorMessage"] == "Resource not found. " + to_text("failure.not_found")
     assert (stopped[1]["completedLength"], stopped[1]["files"][0]["path"]) == ("100", "/downloads/a")
     stat = await rpc.call("getGlobalStat")
     assert [stat[f"num{name}"] for name in ("Active", "Waiting", "Stopped")] == ["0", "1", "2"]
