@@ -93,6 +93,8 @@ def fetched(spec: TaskSpec) -> set[str]:
             found.add(f"{scheme.lower()} {host.lower()} {port or PORT_OF[scheme.lower()]} {path}")
         elif btih := re.search("btih:([0-9a-fA-F]{40})", url):
             found.add(btih[1].lower())
+        elif url.startswith("urn:sha256:"):
+            found.add(url)
     return found
 
 
