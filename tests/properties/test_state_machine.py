@@ -9,7 +9,7 @@ from msgspec import msgpack
 from ariacluster.domain.member import Member
 from ariacluster_node.state import log_codec, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
-from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, Register, StopSeeding
+from ariacluster_node.state.commands import CompleteEarlier, Proposal, Refusal, Register
 from ariacluster_node.state.state_machine import apply
 from tests.support.models.invariants import Witness, check, derived
 
@@ -112,7 +112,7 @@ def test_superseded_attempt_is_always_refused(history: list[Step]) -> None:
         command
         for proposal in witness.log
         for command in proposal.commands
-        if not isinstance(command, CompleteEarlier | StopSeeding)  # a user stops seeding without naming an attempt
+        if not isinstance(command, CompleteEarlier)
         and (attempt := getattr(command, "attempt", None)) is not None
         and (row := witness.state.tasks.get(command.task)) is not None  # type: ignore[union-attr]
         and attempt < row.attempt
