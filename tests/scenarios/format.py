@@ -18,9 +18,11 @@ from ariacluster_node.worker.reconcile import (
     Action,
     AddDownload,
     DeleteStaging,
+    FollowDocument,
     PublishFiles,
     RemoveDownload,
     ReportCompleted,
+    ReportDryRun,
     ReportFailed,
     ReportStarted,
     ReportTransferred,
@@ -156,6 +158,10 @@ def step(action: Action, node: NodeModel, emptied: Collection[str] = ()) -> str:
             return f"report that the bytes of {task.id} are here"
         case ReportStarted(task):
             return f"report that {task.id} began"
+        case FollowDocument(task):
+            return f"follow the document of {task.id}"
+        case ReportDryRun(task):
+            return f"report that {task.id} is complete without files"
         case PublishFiles(task):
             return f"publish {task.id}"
         case ReportCompleted(task, receipt):
