@@ -10,13 +10,12 @@ from typing import Any
 import aiohttp
 
 from tests.integration.files.steps import PATIENCE_S, SHARED_NODES, add, ask, completed, gone, restart, task_when
-from tests.support import ports, processes
 from tests.support.folders import content_of
 from tests.support.nodes import Cluster, Node
 from tests.support.processes import until
 from tests.support.servers import torrent
 from tests.support.servers.origin import Origin
-from tests.support.servers.torrent import Swarm
+from tests.support.servers.torrent import Swarm, fetch_as_peer
 
 pytestmark = SHARED_NODES
 
@@ -54,17 +53,6 @@ def write_files(folder: Path) -> None:
         (folder / name).write_bytes(data)
 
 
-async def fetch_as_peer(swarm: Swarm, folder: Path, name: str) -> None:
-    """Run a plain aria2c until it has this file."""
-    arguments: list[str | Path] = [torrent.find_aria2c(), "--no-conf", *torrent.ALONE, f"--dir={folder}", swarm.url]
-    async with processes.running(
-        [*arguments, f"--listen-port={ports.free_port()}"], folder.parent, name=folder.name
-    ) as peer:
-        path = folder / swarm.torrent.name / name
-        await until(lambda: content_of(path) == FILES[name], "the peer has the file", timeout=PATIENCE_S)
-        peer.kill()
-
-
 async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Cluster, tmp_path: Path) -> None:
     leader = await cluster.leader()
     node = next(node for node in cluster.nodes if node is not leader)
@@ -73,7 +61,7 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         published = node.downloads / "selected" / "b"
         changed_at = published.stat().st_ctime_ns
         (await node.aria2c()).kill()
-        await fetch_as_peer(swarm, tmp_path / "first", "b")
+        await fetch_as_peer(swarm, tmp_path / "first", "selected/b", FILES["b"])
         await task_when(leader, task, lambda found: found["uploaded_bytes"] >= 600_000, "the upload is reported")
         assert all(one["used_slots"] == 0 for one in await ask(leader, "GET", "/nodes"))
 
@@ -93,7 +81,7 @@ async def test_selected_file_seeds_after_restarts_until_its_ratio(cluster: Clust
         await until(lambda: swarm.tracker.announces, "it is back in the swarm", timeout=PATIENCE_S)
         assert swarm.tracker.announces[0].left > 0, "it must not offer pieces that it lacks"
         assert swarm.tracker.announces[0].uploaded == 0, "the tracker has counted the earlier upload"
-        await fetch_as_peer(swarm, tmp_path / "second", "b")
+        await fetch_as_peer(swarm, tmp_path / "second", "selected/b", FILES["b"])
         assert published.stat().st_ctime_ns == changed_at
 
         await call(
@@ -109,8 +97,9 @@ async def test_padded_torrent_seeds_after_its_delivery_until_it_is_removed(clust
     options = {"seed-ratio": "0"}
     async with only_seeder(a, tmp_path / "padded", hybrid=True, options=options, deliver_to=b.name) as (task, swarm):
         (await a.aria2c()).kill()
-        await fetch_as_peer(swarm, tmp_path / "peer", "a")
+        await fetch_as_peer(swarm, tmp_path / "peer", "padded/a", FILES["a"])
         assert await call(b, "forceRemove", task["id"]) == task["id"]
+        assert (await b.post(f"/tasks/{task['id']}/stop-seeding"))[0] == 409
         await gone(a.downloads / "padded")
         assert (await call(b, "tellStatus", task["id"]))["status"] == "complete"
         assert {path.name: content_of(path) for path in (b.downloads / "padded").iterdir()} == FILES

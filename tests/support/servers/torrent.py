@@ -17,6 +17,7 @@ from aiohttp import web
 
 from ariacluster.domain.torrent import read_torrent
 from tests.support import ports, processes
+from tests.support.folders import content_of
 
 Bencodable: TypeAlias = "int | bytes | str | Sequence[Bencodable] | Mapping[str, Bencodable]"
 
@@ -299,6 +300,16 @@ async def swarm(content: Path, work: Path, *, hybrid: bool = False, padding: boo
         url = tracked_by.publish(torrent)
         async with seeder(torrent, content, tracked_by, work) as process:
             yield Swarm(torrent, url, tracked_by, process)
+
+
+async def fetch_as_peer(swarm: Swarm, folder: Path, path: str, content: bytes) -> None:
+    """Run a plain aria2c until it has downloaded this file into `folder`."""
+    args: list[str | Path] = [await asyncio.to_thread(find_aria2c), "--no-conf", *ALONE, f"--dir={folder}", swarm.url]
+    async with processes.running(
+        [*args, f"--listen-port={ports.free_port()}"], folder.parent, name=folder.name
+    ) as peer:
+        await processes.until(lambda: content_of(folder / path) == content, "the peer has the file", timeout=60)
+        peer.kill()
 
 
 def _with_padding(content: Path, torrent: Torrent, to: Path) -> Path:
