@@ -92,6 +92,8 @@ async def test_programs_connect_and_find_their_files(tmp_path: Path, session: ai
                 await websocket.send_json(version_call(SECRET))
                 assert "result" in await websocket.receive_json()
             tab.clean()
+        _, setup = await node.call("PUT", "/clients/seeding", {"minutes": 60})
+        assert setup["seeding"] == {"seed-ratio": "0.0", "seed-time": "60.0"}
         assert (await node.call("PUT", "/clients/seeding", {}))[1]["seeding"] == {}
 
 

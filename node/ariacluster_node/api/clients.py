@@ -40,7 +40,9 @@ async def show(request: web.Request) -> web.Response:
 async def set_seeding(request: web.Request) -> web.Response:
     seeding = await parse_body(request, SeedingRequest)
     services = await write_services(request)
-    limits = zip(SEEDING, (seeding.ratio, seeding.minutes), strict=True)
+    # Without a ratio, aria2's default of 1 would end the seeding before its time.
+    ratio = 0.0 if seeding.ratio is None and seeding.minutes else seeding.ratio
+    limits = zip(SEEDING, (ratio, seeding.minutes), strict=True)
     wanted = {name: str(round(limit, 3)) for name, limit in limits if limit is not None}
     await services.settings.change_rpc_options(
         lambda options: {name: value for name, value in options.items() if name not in SEEDING} | wanted
