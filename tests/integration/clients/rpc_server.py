@@ -55,7 +55,8 @@ class Server:
             yield Socket(connection)
 
     async def status_when(self, gid: str, condition: Callable[[Status], object]) -> Status:
-        return await poll(lambda: self.call("tellStatus", gid), condition)
+        status: Status = await poll(lambda: self.call("tellStatus", gid), condition)
+        return status
 
     async def result(self, gid: str) -> Status:
         """Return the first status in which the download has stopped."""
