@@ -33,7 +33,7 @@ def naming_of(task: Task, *, is_destination: bool, is_passing: bool = False) -> 
         spec.options.get("auto-file-renaming") != "false",
     )
     # `addMetalink` makes a task of each file, and these share their folders.
-    is_part = spec.rpc is not None and spec.document is not None and spec.document.kind == "metalink"
+    is_part = spec.from_rpc and spec.document is not None and spec.document.kind == "metalink"
     return Naming(
         overwrites=overwrites,
         renames=renames or not is_destination,

@@ -148,10 +148,6 @@ HERE = "here"
 """In requests, `deliver_to` may be this word. Tasks store the id of the node instead."""
 
 
-class RpcRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """Marks a task that an aria2 client has added."""
-
-
 class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """How an aria2 client has spelled a task's paths; only for answers. `root`: its name for the download folder. `dir` and
     `out`: its options, empty if they are not set or outdated. `folder`: where `dir` is, relative to the download folder."""
@@ -185,7 +181,8 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     document: Document | None = None
     deliver_to: str | None = None
     copies: Copies | None = None
-    rpc: RpcRequest | None = None
+    from_rpc: bool = False
+    """Whether an aria2 client has added the task."""
     client_paths: ClientPaths | None = None
 
 

@@ -88,7 +88,7 @@ SPECS = (
         document=Document(kind="torrent", digest="d", name="n"),
     ),
     TaskSpec(urls=("http://one:80/g",), options={"max-connection-per-server": "2"}, not_before=START + 50_000),
-    TaskSpec(urls=("magnet:?dn=x&xt=urn:btih:" + 20 * "aB",), not_before=7),
+    TaskSpec(urls=("magnet:?dn=x&xt=urn:btih:" + 20 * "aB",), not_before=7, from_rpc=True),
     TaskSpec(urls=("http://one/f",), deliver_to="b"),
     TaskSpec(urls=("http://one/f",), deliver_to="name-c", copies=2),
     TaskSpec(urls=("http://one/f",), deliver_to="all"),

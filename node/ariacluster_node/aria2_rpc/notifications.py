@@ -11,6 +11,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from ariacluster.domain.task import FINAL, Task, TaskState
+from ariacluster.protocol.host_check import same_origin
 from ariacluster_node.api.client_limits import abort_connection, is_authorized
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.json_rpc import notification
@@ -111,7 +112,10 @@ class Client:
         self._request = request
         self._socket = socket
         self._waiting: asyncio.Queue[str] = asyncio.Queue(MAX_WAITING)
-        self._is_page = "Origin" in request.headers
+        # aria2p listens without a token and sends this node as its origin. Unlike every browser, it has no User-Agent.
+        origin, host = request.headers.get("Origin"), request.headers.get("Host", "")
+        is_browser = "Mozilla" in request.headers.get("User-Agent", "")
+        self._is_page = origin is not None and (is_browser or not same_origin(origin, host))
 
     def put(self, message: str) -> None:
         if self._is_page and not is_authorized(self._request):

@@ -135,7 +135,7 @@ class ClusterState:
         self.seeders: dict[str, set[str]] = {}
         """Tasks by their `seeder`."""
         self.torrents: dict[str, set[str]] = {}
-        """Tasks by their `active_torrent`. Only a merge leaves several with the same one."""
+        """Tasks by their `active_torrent`."""
         self.hidden: set[str] = set()
         self.followed: set[str] = set()
         """Tasks whose link has led to a torrent."""

@@ -125,8 +125,11 @@ def _end_attempt(state: ClusterState, task: Task, command: Fail | Release, verdi
 
 
 def reject_duplicate(state: ClusterState, before: Task | None, task: Task | None, at: int) -> None:
-    """Fail a task that has just got the torrent of another one, as aria2 does."""
-    if task is None or task.result or not (info_hash := active_torrent(task)) or info_hash == active_torrent(before):
+    """Fail the task of an aria2 client that has just got the torrent of another task, as aria2 does. The REST API refuses
+    a duplicate link instead, unless the user forces it."""
+    if task is None or task.result or not task.spec.from_rpc:
+        return
+    if not (info_hash := active_torrent(task)) or info_hash == active_torrent(before):
         return
     if others := state.torrents[info_hash] - {task.id}:
         reason = message("failure.duplicate_torrent", id=min(others))

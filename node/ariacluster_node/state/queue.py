@@ -86,7 +86,7 @@ NO_REQUIREMENTS = Requirements((), None)
 
 
 def requirements_of(task: Task) -> Requirements:
-    if not (task.size or task.spec.tags or task.spec.node or task.spec.rpc):
+    if not (task.size or task.spec.tags or task.spec.node or task.spec.from_rpc):
         return NO_REQUIREMENTS
     room = room_for(task.size)
     return Requirements(

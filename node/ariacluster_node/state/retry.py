@@ -173,7 +173,7 @@ def counts_tries(task: Task, fetched: int = 0) -> bool:
 
     A download that has bytes is worth waiting for, unless its client has set `max-tries`. `fetched`: by the running attempt.
     """
-    if task.spec.rpc is None:
+    if not task.spec.from_rpc:
         return False
     if "max-tries" in task.spec.options:
         return number_option(task.spec, "max-tries") > 0
@@ -205,7 +205,7 @@ def try_options(task: Task) -> dict[str, str]:
 
 def _client_option(task: Task, name: str) -> int:
     """Return an option for retries, or 0. For other tasks than those of aria2's clients, it applies within each attempt."""
-    return number_option(task.spec, name) if task.spec.rpc else 0
+    return number_option(task.spec, name) if task.spec.from_rpc else 0
 
 
 def mirror_to_try(task: Task) -> str | None:

@@ -26,7 +26,7 @@ from ariacluster.domain.errors import (
     TaskRemoved,
     by_code,
 )
-from ariacluster.domain.task import ClientPaths, RpcRequest, Task, TaskSpec, spec_hash, spec_size
+from ariacluster.domain.task import ClientPaths, Task, TaskSpec, spec_hash, spec_size
 from ariacluster.protocol import input_file
 from ariacluster.protocol.problems import problem_of
 from ariacluster.protocol.requests import ImportRequest, RelinkRequest, TaskCreate, TaskPatch, TrustRequest
@@ -126,7 +126,7 @@ class Submissions:
         """Submit the download of an aria2 client, and return the ids of its tasks: an uploaded Metalink has one for each file.
         `task_id`: an unused id for the first. `repeats`: the task from which `create` has its secrets."""
         spec = await self._with_document(create) or self._spec(create, repeats)
-        spec = msgspec.structs.replace(spec, rpc=RpcRequest(), client_paths=paths)
+        spec = msgspec.structs.replace(spec, from_rpc=True, client_paths=paths)
         if paths:
             task_validation.validate_size(spec)
         specs = (
@@ -372,7 +372,7 @@ class Submissions:
             raise InvalidInput("input.own_names", field="out")
         if spec.deliver_to != old.deliver_to:
             check_target(spec.deliver_to, self._replica.state.members.values())
-        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, rpc=old.rpc)
+        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, from_rpc=old.from_rpc)
         entered = TaskSpec(
             urls=(),
             headers=() if patch.headers is UNSET else tuple(patch.headers),

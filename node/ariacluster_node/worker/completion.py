@@ -117,7 +117,7 @@ class Completion:
     def _request(self, task: Task, content: int) -> PublishRequest:
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
-        if task.spec.rpc is not None and task.linked_document:
+        if task.spec.from_rpc and task.linked_document:
             name = ""  # for aria2, `out` names the torrent or Metalink behind a link, not its content
         return PublishRequest(
             task.id,

@@ -149,10 +149,8 @@ async def test_running_torrent_takes_another_selection_and_no_duplicate(cluster:
     running = await steps.task_when(node, task, lambda one: one["completed_bytes"], "the content arrives")
     assert (running["name"], running["info_hash"], running["total_bytes"]) == ("pack", swarm.torrent.infohash, 900_000)
     for link in (swarm.url, swarm.torrent.magnet):
-        second = await stopped(other, await add(other, link))
+        second = await stopped(other, {"id": await rpc(other, "addUri", [link])})
         assert (second["status"], [failure["error_code"] for failure in second["failures"]]) == ("failed", [12])
-    status = await rpc(other, "tellStatus", await rpc(other, "addUri", [swarm.torrent.magnet]))
-    assert (status["status"], status["errorCode"]) == ("error", "12")
     await steps.ask(
         node, "PATCH", f"/tasks/{task['id']}", {"options": {"select-file": "4,2", "max-download-limit": None}}
     )

@@ -90,7 +90,7 @@ async def test_failing_deletions_block_no_other(cluster: Cluster, web: Origin) -
 
 
 async def test_delivered_torrent_goes_on_seeding(cluster: Cluster, web: Origin, tmp_path: Path) -> None:
-    a, b, _ = cluster.nodes
+    a, b, c = cluster.nodes
     content = os.urandom(SMALL)
     (tmp_path / "seeded.bin").write_bytes(content)
     async with torrent.swarm(tmp_path / "seeded.bin", tmp_path / "swarm") as swarm:
@@ -100,8 +100,8 @@ async def test_delivered_torrent_goes_on_seeding(cluster: Cluster, web: Origin, 
         await task_when(a, task, lambda found: b.name in holders(found) and not found["delivering"], "it is delivered")
         await catch_up(a, web)
 
-        await torrent.fetch_as_peer(swarm, tmp_path / "peer", "seeded.bin", content)  # only `a` can send the pieces
-        assert [content_of(node.downloads / "seeded.bin") for node in (a, b)] == [content] * 2
+        await download(c, swarm.url, force=True)  # only `a` can send the pieces
+        assert [content_of(node.downloads / "seeded.bin") for node in (a, b, c)] == [content] * 3
         assert (await ask(a, "GET", f"/tasks/{task['id']}/live"))["running"]
         await delete(a, task)
         await gone(a.downloads / "seeded.bin", b.downloads / "seeded.bin")

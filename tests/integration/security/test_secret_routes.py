@@ -34,7 +34,7 @@ WITH_SECRET: dict[str, dict[str, Any]] = {
     "token as user": {"url": f"http://{SECRET}@origin.invalid/file"},
     "password": {"url": f"http://ada:{SECRET}@origin.invalid/file"},
     "passkey": {"url": f"{MAGNET}&tr={quote(TRACKER, safe='')}"},
-    "tracker": {"url": MAGNET.replace("aa", "cc"), "options": {"bt-tracker": TRACKER}},
+    "tracker": {"url": MAGNET, "options": {"bt-tracker": TRACKER}},
     "referer": {"url": LINK, "options": {"referer": f"http://origin.invalid/?token={SECRET}"}},
     "referer header": {"url": LINK, "headers": [f"Referer: http://origin.invalid/?token={SECRET}"]},
     "cookie": {"url": LINK, "headers": [f"Cookie: a={SECRET}"]},

@@ -209,7 +209,12 @@ class Witness:
             return re.findall("btih:([0-9a-f]{40})", " ".join(row.spec.urls[:1]).lower()) if row and is_active else []
 
         others = [torrent(row) for row in rows.values() if row.id != task.id]
-        if not task.result and torrent(task) not in ([], torrent(before)) and torrent(task) in others:
+        if (
+            task.spec.from_rpc
+            and not task.result
+            and torrent(task) not in ([], torrent(before))
+            and torrent(task) in others
+        ):
             accepted, failed = next(changes)
             assert accepted == task and failed and (failed.state, failed.failures[-1].code) == (TaskState.FAILED, 12)
             self._worth_telling["task_failed", task.node or ""] += 1

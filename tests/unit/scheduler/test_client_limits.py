@@ -3,7 +3,7 @@
 import pytest
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Checkpoint, Priority, RpcRequest, TaskSpec, TaskState
+from ariacluster.domain.task import Checkpoint, Priority, TaskSpec, TaskState
 from ariacluster.messages import message
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
@@ -20,7 +20,7 @@ CREW = [view(ANN), view(BOB), view(CAT)]
 
 def from_client(name: object = "f", **options: str) -> TaskSpec:
     named = {key.replace("_", "-"): value for key, value in options.items()}
-    return TaskSpec(urls=(f"http://one/{name}",), options=named, rpc=RpcRequest())
+    return TaskSpec(urls=(f"http://one/{name}",), options=named, from_rpc=True)
 
 
 def assigned(state: ClusterState) -> list[str]:

@@ -1,4 +1,4 @@
-"""A task records the torrent behind its link, and no two tasks run the same one."""
+"""A task records the torrent behind its link, and an aria2 client can't add it again."""
 
 import pytest
 from msgspec.structs import replace
@@ -9,7 +9,8 @@ from tests.unit.state.test_task_commands import SPEC, Life
 
 TORRENT = Document(kind="torrent", digest="0" * 64, name="Pack", size=9, info_hash="ab" * 20, has_secrets=True)
 METADATA = FileEntry("pack.torrent", 300)
-MAGNET = TaskSpec(urls=(f"magnet:?xt=urn:btih:{'AB' * 20}",))
+MAGNET = TaskSpec(urls=(f"magnet:?xt=urn:btih:{'AB' * 20}",), from_rpc=True)
+LINK = replace(SPEC, from_rpc=True)
 RECORDED = (c.Assign("t", 1, "a", ""), c.Start("t", 1, 300), c.RecordDocument("t", 1, TORRENT, METADATA, 5))
 COMPLETE = c.Complete("t", 1, Result(total_bytes=5, file_count=1))
 
@@ -42,9 +43,9 @@ def test_torrent_stays_with_its_link_and_route(commands: tuple[c.Command, ...], 
     "commands",
     [
         (c.Submit("u", MAGNET),),
-        (c.Submit("u", TaskSpec(urls=(TORRENT.link,), document=TORRENT), paused=True),),
-        (c.Submit("u", SPEC), c.Relink("u", MAGNET.urls)),
-        (c.Submit("u", SPEC), c.Assign("u", 1, "b", ""), c.RecordDocument("u", 1, TORRENT, METADATA)),
+        (c.Submit("u", TaskSpec(urls=(TORRENT.link,), document=TORRENT, from_rpc=True), paused=True),),
+        (c.Submit("u", LINK), c.Relink("u", MAGNET.urls)),
+        (c.Submit("u", LINK), c.Assign("u", 1, "b", ""), c.RecordDocument("u", 1, TORRENT, METADATA)),
         (c.Submit("u", MAGNET), c.Retry("u")),
     ],
 )
