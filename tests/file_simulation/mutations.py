@@ -76,7 +76,7 @@ MUTATIONS = {
         "if False",
         "the last copy was deleted|too few copies|is not",
         "add add rest delete_file delete_file add rest",
-        seed=2,
+        seed=8,
     ),
     "fresh-proof": Mutation(
         StoredFiles._delete,

@@ -109,6 +109,7 @@ class Steps:
         link, task_id = self._rng.choice(list(DOWNLOADS)), secrets.token_hex(8)
         create = TaskCreate(
             url=f"http://origin/{link}",
+            options={"seed-ratio": "0"},  # the simulated aria2 decides which downloads seed, and for how long
             dir=self._rng.choice(("", "", "", "films", USB)),
             force=self._rng.random() < 0.7,
             deliver_to=self._target(),
