@@ -106,9 +106,11 @@ class StatusReader:
 
     async def describe_one(self, task: Task, keys: Sequence[str]) -> Struct:
         """Describe a task with the latest details from its node."""
-        if task.result is None and (not keys or not LIVE_KEYS.isdisjoint(keys)):
-            await self.refresh(task)
+        is_asked = is_active(task) and task.result is None and (not keys or not LIVE_KEYS.isdisjoint(keys))
+        live = await self.refresh(task) if is_asked else None
         [found] = await self.describe([task], keys)
+        if live and "numSeeders" in found:  # it must agree with `getPeers`, and the status report is a second old
+            found["numSeeders"] = str(live.seeders)
         return found
 
     async def describe_active(self, keys: Sequence[str]) -> list[Struct]:

@@ -1,6 +1,6 @@
 """Seed the torrents for which the state says so: add them to aria2 again, count their upload and time, and end them.
 
-The node checks ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts its time anew.
+The node checks ratio and time itself, because aria2 restarts a torrent whose limits change, and then counts its time from 0.
 """
 
 import asyncio

@@ -247,7 +247,6 @@ DIFFERENCES: dict[str, str] = {
     "own options": "Headers may contain passwords, which are never shown.",
     "names of global options": "The paths of files on a node are not shown.",
     "torrent": "The size is known before the download starts.",
-    "magnet": "The name in the link is shown before the metadata arrives.",
     "metalink": "The size is known before the download starts; the links are not shown.",
     "no metalink": "aria2 ignores a document without files. An error says more.",
     "error": "The message also says what to do.",
