@@ -67,9 +67,8 @@ class SpeedShares:
         self._received_at = float("-inf")
 
     def update(self) -> int:
-        """Return this node's share in bytes/s; 0: no limit. Call it once per second."""
-        limit, me = self._limit(), self._replica.node_id
-        if not limit:
+        """Renew the shares and return `own_share`. Call it once per second."""
+        if not (limit := self._limit()):
             self._shares = {}
             return 0
         self._node_status.keep_watching()
@@ -77,7 +76,13 @@ class SpeedShares:
             self._divide(limit)
         elif self._clock.monotonic() - self._received_at > SHARE_VALID_S:
             self._shares = {}
-        return min(limit, self._shares.get(me, self._equal_share(limit)))
+        return self.own_share()
+
+    def own_share(self) -> int:
+        """Return this node's share in bytes/s; 0: no limit. A new limit applies at once, because a download may end before
+        the next `update`."""
+        limit = self._limit()
+        return limit and min(limit, self._shares.get(self._replica.node_id, self._equal_share(limit)))
 
     def share_of(self, node: str) -> int:
         """Return what the leader grants a node; 0: nothing decided."""

@@ -187,6 +187,7 @@ class Heartbeats:
         self._leader_changed = WakeEvent()  # the leader may have changed
         worker.on_problem_change(self._wake)
         worker.on_completed = self._on_completed
+        worker.speed_shares = lambda: (self._speed_shares.own_share(), self._upload_shares.own_share())
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -219,8 +220,8 @@ class Heartbeats:
             self._check_clock()
             self._report = await self._own_report()
             self._node_status.update(self._report)
-            self._worker.speed_limit = self._speed_shares.update()
-            self._worker.upload_limit = self._upload_shares.update()
+            self._speed_shares.update()
+            self._upload_shares.update()
             self._report_due()
             await self._wake.wait(until_next(REPORT_INTERVAL_S))
 

@@ -86,8 +86,8 @@ class Worker:
         self._stalls = StallTracker()
         self._wake = WakeEvent()
         self.problem = STARTING
-        self.speed_limit = self.upload_limit = 0
-        """This node's shares of the cluster's speed limits in bytes/s; 0: no limit."""
+        self.speed_shares: Callable[[], tuple[int, int]] = lambda: (0, 0)
+        """Returns this node's shares of the cluster's download and upload limits in bytes/s; 0: no limit."""
         self._on_problem_change: list[Callable[[], None]] = []
         self.on_completed: Callable[[], None] = lambda: None
         self._wake()
@@ -269,9 +269,7 @@ class Worker:
     async def _adjust_aria2(self, state: ClusterState) -> None:
         """Apply the limits and the queue order, and detach the downloads that hang since this machine's address changed."""
         me = self._replica.node_id
-        await self._aria2.set_limits(
-            state.members.get(me), state.settings, state.tasks, self.speed_limit, self.upload_limit
-        )
+        await self._aria2.set_limits(state.members.get(me), state.settings, state.tasks, *self.speed_shares())
         await self._aria2.change_options(state.tasks)
         await self._aria2.reorder(state.tasks)
         for gid in self._aria2.forget_disconnected(state.members.get(me, self._me).address):

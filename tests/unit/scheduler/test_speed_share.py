@@ -109,3 +109,10 @@ async def test_upload_limit_goes_to_the_nodes_that_upload(site: FakeSite) -> Non
     assert shares.update() == 500, "the silent node may still upload"
     leader.node_status.update(StatusReport(node=other.me.id, download_speed=9_000))
     assert (shares.update(), shares.share_of(other.me.id)) == (950, 50)
+
+
+async def test_new_limit_applies_before_the_next_update(site: FakeSite) -> None:
+    shares = shares_of(site, site.nodes["a"])
+    for limit in (0, 1_000, 0):
+        await site.commit(UpdateSettings(ClusterSettings(speed_limit=limit)))
+        assert shares.own_share() == limit // 2
