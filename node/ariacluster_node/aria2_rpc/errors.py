@@ -75,6 +75,8 @@ def error_fields(task: Task) -> dict[str, str]:
         return {"errorCode": str(code), "errorMessage": text}
     if task.state in FINAL and not task.seeding:
         return {"errorCode": str(REMOVED if task.state is TaskState.CANCELED else 0), "errorMessage": ""}
+    if task.state is TaskState.DELIVERING:
+        return next(({"errorMessage": to_text(copy.error)} for copy in task.copies if copy.error), {})
     # A task that waits in a node's queue has the number of its next attempt already.
     if last and {TaskState.PENDING: last.attempt, TaskState.QUEUED: last.attempt + 1}.get(task.state) == task.attempt:
         return {"errorMessage": _describe(task, last, last.message)[1]}  # clients take a code for the end

@@ -66,6 +66,9 @@ LOCAL_SERVER, NO_CONNECTION, UNTRUSTED_CERTIFICATE, TLS_MISMATCH, WEB_PAGE = 100
 """Codes of the gateway: the server is on this machine, can't be reached, has a certificate that is not trusted, shares no
 TLS version with the node, or sends a web page instead of the file."""
 
+UNFINISHED = 7
+"""aria2's code for a download that it has stopped: when it exits, or after `bt-stop-timeout`."""
+
 SAME_TORRENT = 12
 """aria2's code for a second download with the same info hash."""
 
@@ -109,7 +112,7 @@ CAUSES: dict[int, Cause] = {
     4: Cause(L, False, "failure.not_found"),
     5: Cause(O, True, "failure.too_slow"),
     6: Cause(O, True, "failure.network"),
-    7: Cause(N, True, "failure.aria2_stopped"),
+    UNFINISHED: Cause(N, True, "failure.aria2_stopped"),
     CANNOT_RESUME: Cause(O, True, "failure.no_resume", restart=True),
     DISK_FULL: Cause(N, True, "failure.disk_full"),
     10: Cause(C, True, "failure.partial_mismatch", restart=True),
@@ -299,6 +302,8 @@ def next_attempt(
     failures = (*task.failures, failure)
     if not retryable:
         return GiveUp(failure.message)
+    if failure.code == UNFINISHED and not failure.fetched and (seconds := _client_option(task, "bt-stop-timeout")):
+        return GiveUp(message("failure.dead_torrent", seconds=seconds))  # each retry would make its client wait again
     if sum((f.node, f.code) == (failure.node, FILE_SYSTEM_LIMIT) for f in failures) > 1:
         return GiveUp(failure.message)  # the retry has found no other node
     if sum(f.message.startswith(f"{CRASHED_ARIA2} ") for f in failures) >= MAX_CRASHING_ATTEMPTS:

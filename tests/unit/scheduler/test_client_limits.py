@@ -1,9 +1,10 @@
 """The limits that aria2's clients set: `max-tries` and `max_downloads`."""
 
 import pytest
+from msgspec.structs import replace
 
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import Checkpoint, Priority, TaskSpec, TaskState
+from ariacluster.domain.task import Checkpoint, Copy, Priority, TaskSpec, TaskState
 from ariacluster.messages import message
 from ariacluster_node.aria2.crash_isolation import AttemptRef
 from ariacluster_node.aria2.interface import Download
@@ -66,6 +67,18 @@ def test_download_with_bytes_waits_unless_max_tries_is_set() -> None:
         commit(state, Start(task.id, 1), SetCheckpoint(task.id, task.node or "", Checkpoint(9)))
     fail_for(state, 200, retry.NO_CONNECTION)
     assert [task.state for task in state.tasks.values()] == [TaskState.PENDING, TaskState.FAILED]
+
+
+def test_dead_torrent_fails_after_one_stop_timeout() -> None:
+    state = state_with(from_client(1, bt_stop_timeout="9"), from_client(2))
+    fail_for(state, 1, retry.UNFINISHED)
+    assert [error_fields(task).get("errorCode") for task in state.tasks.values()] == ["7", None]
+
+
+def test_stuck_delivery_shows_its_reason_without_a_code() -> None:
+    copies = (Copy(folder="a"), Copy(folder="b", error="Full."))
+    task = replace(state_with(from_client()).tasks["t0"], state=TaskState.DELIVERING, copies=copies)
+    assert error_fields(task) == {"errorMessage": "Full."}
 
 
 def test_retry_wait_is_the_pause_between_tries() -> None:
