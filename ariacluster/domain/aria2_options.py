@@ -148,7 +148,7 @@ OPTIONS: dict[str, Option] = {
     "out": Option(NODE, TEXT, scope=SINGLE, reason="option_refused.field"),
     "checksum": Option(NODE, DIGEST, scope=SINGLE, reason="option_refused.checksum"),
     "gid": Option(NODE, TEXT, scope=SINGLE, reason="option_refused.gid"),
-    "pause": Option(NODE, FLAG, scope=SINGLE, reason="option_refused.pause"),
+    "pause": Option(NODE, FLAG, "false", scope=SINGLE, reason="option_refused.pause"),
     # Files and their names
     "allow-overwrite": Option(NODE, FLAG, "false"),
     "auto-file-renaming": Option(NODE, FLAG, "true"),

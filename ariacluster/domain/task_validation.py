@@ -125,7 +125,7 @@ def validate_task(
         dir=validate_folder(dir, f"{dir_field}dir"),
         options=_options(given),
         headers=_headers(headers),
-        checksum=None if checksum is None else _checksum(checksum, urls),
+        checksum=None if checksum is None else _checksum(checksum, urls, given),
         priority=_priority(priority),
         tags=_tags(tags or {}, "tags"),
         prefer_tags=_tags(preferred, "prefer_tags"),
@@ -147,7 +147,7 @@ def validate_links(
     links = _urls(_cleaned(urls))
     fields = None if headers is None else _headers(headers)
     if spec is not None and spec.checksum is not None:
-        _checksum(spec.checksum, links)
+        _checksum(spec.checksum, links, spec.options)
     known = spec or TaskSpec(urls=links)
     validate_size(msgspec.structs.replace(known, urls=links, headers=known.headers if fields is None else fields))
     return links, fields
@@ -168,7 +168,7 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
     _options(spec.options)
     _headers(spec.headers)
     if spec.checksum is not None:
-        _checksum(spec.checksum, spec.urls)
+        _checksum(spec.checksum, spec.urls, spec.options)
 
 
 def validate_size(spec: TaskSpec) -> None:
@@ -341,13 +341,20 @@ def is_document(url: str) -> bool:
     return parts.scheme in ("magnet", "urn") or lower(parts.path).endswith(DOCUMENTS)
 
 
-def _checksum(checksum: str, urls: Sequence[str]) -> str:
+def is_followed(url: str, options: Mapping[str, Any]) -> bool:
+    """Return whether the URL is a document, and a task with these options wants its content instead of that file."""
+    link = split(url)
+    kind = "torrent" if lower(link.path).endswith(".torrent") else "metalink"
+    return link.scheme in ("magnet", "urn") or (is_document(url) and options.get(f"follow-{kind}") != "false")
+
+
+def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any]) -> str:
     """Return `TYPE=DIGEST` in lower case. `sha256` is accepted as `sha-256`."""
     kind, _, digest = checksum.strip().lower().partition("=")
     kind = re.sub(r"^sha(\d)", r"sha-\1", kind)
     if DIGESTS.get(kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
-    if any(map(is_document, urls)):
+    if any(is_followed(url, options) for url in urls):
         # aria2 would compare it with the document, not with the downloaded files.
         raise InvalidInput("input.own_checksums", field="checksum")
     return f"{kind}={digest}"

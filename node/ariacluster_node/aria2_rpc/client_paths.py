@@ -10,8 +10,7 @@ from typing import Any
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute, output_path
 from ariacluster.domain.task import ClientPaths, Task, TaskSpec
-from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_document, validate_folder
-from ariacluster.domain.url_parser import lower, split
+from ariacluster.domain.task_validation import MAX_PATH_CHARS, is_followed, validate_folder
 from ariacluster_node.aria2_rpc.errors import RpcError
 from ariacluster_node.state.cluster_state import ClusterState
 
@@ -29,24 +28,30 @@ def resolve(path: str, state: ClusterState) -> ClientPaths:
     roots = list(dict.fromkeys((ROOT, *state.settings.alias_paths, *real)))
     parts = _parts(path)
     if not is_absolute(path) and parts[:1] not in ([".."], ["~"]):
-        return ClientPaths(root=ROOT, dir=path, folder=validate_folder("/".join(parts), "dir"))
+        return _below(ROOT, parts, path)
     for root in sorted(roots, key=len, reverse=True):  # one may lie in another
         start = _parts(root)
         fold = str if root.startswith("/") else str.lower  # Windows ignores the case
         if list(map(fold, parts[: len(start)])) == list(map(fold, start)):
-            return ClientPaths(root=root, dir=path, folder=validate_folder("/".join(parts[len(start) :]), "dir"))
+            return _below(root, parts[len(start) :], path)
     raise RpcError(
         f"The folder {path[:200]!r} is outside the download folder. Use a folder in {', '.join(roots)}. "
         "If your program knows the download folder by another path, add that to the setting path_aliases."
     )
 
 
+def _below(root: str, names: Sequence[str], spelling: str) -> ClientPaths:
+    """Return the folder with these names, cleaned up: programs make them from titles. If the client's spelling doesn't lead
+    there, it reads back one that does."""
+    wanted = "/".join(name for name in names if name != ".")
+    folder = validate_folder(output_path(f"_{wanted}" if wanted.startswith("~") else wanted, "dir"), "dir")
+    is_true = folder == wanted and not (spelling.startswith("/") and "\\" in spelling)
+    return ClientPaths(root=root, dir=spelling if is_true else _join(root, folder), folder=folder)
+
+
 def names_its_files(urls: Sequence[str], options: Mapping[str, str]) -> bool:
     """Return whether `out` doesn't apply, because the download is the content of a torrent or Metalink."""
-    if not urls or (link := split(urls[0])).scheme in ("magnet", "urn"):
-        return True
-    kind = "torrent" if lower(link.path).endswith(".torrent") else "metalink"
-    return is_document(urls[0]) and options.get(f"follow-{kind}") != "false" and not options.get("checksum")
+    return not urls or is_followed(urls[0], options)
 
 
 def path_fields(

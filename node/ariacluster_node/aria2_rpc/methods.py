@@ -308,7 +308,7 @@ class Aria2Methods:
         state, gid = self._replica.state, gid or secrets.token_hex(8)
         if gid in state.removed_ids or gid in state.hidden:
             raise RpcError(f"GID {gid} was used before. Choose another one.")
-        if not re.fullmatch("[0-9a-f]{16}", gid) or gid in state.tasks or paired_gid(gid) in state.tasks:
+        if not re.fullmatch("(?!0{16})[0-9a-f]{16}", gid) or gid in state.tasks or paired_gid(gid) in state.tasks:
             raise RpcError("No URI to download.")
         return gid
 

@@ -70,6 +70,13 @@ async def test_odd_name_is_cleaned_up(rpc: RpcClient, out: str, name: str) -> No
     assert await shown(rpc, await rpc.call("addUri", [URL], {"out": out})) == ("/downloads", out, f"/downloads/{name}")
 
 
+@pytest.mark.parametrize(("name", "folder"), [("Film\u200e\t1", "Film__1"), (r"AC\DC", "AC/DC"), ("~a", "_~a")])
+async def test_odd_folder_is_reported_as_it_is_created(site: FakeSite, rpc: RpcClient, name: str, folder: str) -> None:
+    gid = await rpc.call("addUri", [URL], {"dir": f"/mnt/{name}", "out": "a"})
+    assert site.nodes["m"].task(gid).spec.dir == folder
+    assert await shown(rpc, gid) == (f"/mnt/{folder}", "a", f"/mnt/{folder}/a")
+
+
 async def test_out_names_a_torrent_only_if_it_is_not_followed(site: FakeSite, rpc: RpcClient) -> None:
     for follow, expected in (("false", ("sub", "b.torrent")), ("true", ("", None))):
         gid = await rpc.call("addUri", ["http://origin/a.torrent"], {"out": "sub/b.torrent", "follow-torrent": follow})

@@ -139,3 +139,10 @@ async def test_values_are_cleaned_up(rpc: Client) -> None:
         "bt-tracker": "udp://a,udp://b",
     }
     assert "no file to check" in await rpc.call("addUri", [URL], {"hash-check-only": True})
+
+
+async def test_edge_values_are_answered_as_by_aria2(rpc: Client) -> None:
+    await rpc.set({"pause": "false"})
+    assert await rpc.call("addUri", [URL], {"gid": "0" * 16}) == "No URI to download."
+    checksum = f"md5={'0' * 32}"
+    assert (await rpc.add({"follow-torrent": "false", "checksum": checksum}, f"{URL}.torrent")).checksum == checksum
