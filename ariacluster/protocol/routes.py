@@ -85,7 +85,7 @@ SORTS = ("created", "active", "name", "size", "progress", "speed", "priority", "
 TASK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "stop-seeding")
 """Actions without a request body."""
 
-TASK_BULK_ACTIONS = (*TASK_ACTIONS, "remove", "delete", "move", "copy", "edit")
+TASK_BULK_ACTIONS = ("pause", "resume", "retry", "cancel", "verify", "remove", "delete", "move", "copy", "edit")
 """`delete` also deletes the files."""
 
 IDEMPOTENCY_KEY = "Idempotency-Key"

@@ -16,7 +16,7 @@ from ariacluster_ui.i18n import t, translate
 from ariacluster_ui.layout import Layout
 from ariacluster_ui.presenters.activity import event_row
 from ariacluster_ui.presenters.allowed_actions import ACTIONS
-from ariacluster_ui.presenters.tasks import detail_row, file_list_warnings, live_row
+from ariacluster_ui.presenters.tasks import MAX_FILES, detail_row, file_list_warnings, live_row
 from ariacluster_ui.store import LatestTasks
 
 REFRESH_S = 2.0
@@ -42,6 +42,7 @@ class TaskPage:
         self._sent: str | None = None
         self._last_event_seq: int | None = None
         """Number of the latest history entry that was sent."""
+        self._published: list[tuple[str, int]] = []
         self._details_version: object = None
         self._live = LiveResource(id=ref, running=False)
         known = layout.store.tasks.get(ref)
@@ -139,8 +140,12 @@ class TaskPage:
         if not runs and version == self._details_version:
             return
         live = self._live = await self._layout.store.client.task_details(task.id)
+        if version != self._details_version:
+            is_cut_off = task.result is not None and task.result.file_count > len(task.files)
+            published = (await self._layout.store.client.files(task.id)).files if is_cut_off else []
+            self._published = [(file.path, file.length) for file in published[:MAX_FILES]]
         self._details_version = version
-        row = live_row(live)
+        row = live_row(live) | {"published": self._published}
         if task.file_choice == "ready" and live.files:
             row["choice"] = {**files_field("files", live.files), "warnings": file_list_warnings(live)}
         self._layout.send({"type": "task_live", "row": row})

@@ -98,7 +98,10 @@ export default {
       if (Number(this.setup.seeding["seed-time"]) === 0) return [];
       return Object.entries(this.limits)
         .filter(([, text]) => text)
-        .map(([name, text]) => ({ label: t(`option.${name}`), text: Number(text) === 0 ? t("connect.no_limit") : text }));
+        .map(([name, text]) => ({
+          label: t(`option.${name}`),
+          text: Number(text) === 0 ? t("connect.no_limit") : text,
+        }));
     },
   },
   methods: { t, url, setQuery },

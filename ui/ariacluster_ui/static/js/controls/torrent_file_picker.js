@@ -32,7 +32,9 @@ export const FileChoice = {
     },
     matches() {
       const words = this.search.toLowerCase().split(" ");
-      return this.files.filter(([, path]) => words.every((word) => path.slice(this.start).toLowerCase().includes(word)));
+      return this.files.filter(([, path]) =>
+        words.every((word) => path.slice(this.start).toLowerCase().includes(word)),
+      );
     },
     // One more than `limit` if there are more.
     rows() {
@@ -42,13 +44,18 @@ export const FileChoice = {
         const entry = waiting.shift();
         const open = entry.isFolder && this.toggled.has(entry.path) === (this.many && !this.search);
         rows.push({ ...entry, open, name: entry.path.slice(entry.start).replace("/", "") });
-        if (open) waiting = entriesOf(entry.files, entry.path.length, Math.min(entry.depth + 1, MAX_INDENT)).concat(waiting);
+        if (open)
+          waiting = entriesOf(entry.files, entry.path.length, Math.min(entry.depth + 1, MAX_INDENT)).concat(waiting);
       }
       return rows;
     },
     summary() {
       const wanted = this.selectedOf(this.files);
-      return t("picker.summary", { wanted: format.count(wanted.length), n: this.files.length, size: this.size(wanted) });
+      return t("picker.summary", {
+        wanted: format.count(wanted.length),
+        n: this.files.length,
+        size: this.size(wanted),
+      });
     },
   },
   watch: {

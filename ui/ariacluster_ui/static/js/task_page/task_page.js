@@ -94,7 +94,9 @@ export default {
     visibleActions() {
       const first = this.otherActions.slice(0, VISIBLE_ACTIONS);
       // The main action of a completed download is to get its files.
-      return this.task.status === "completed" ? first.filter((id) => ["retry", "cancel_copies", "resume_seeding", "stop_seeding"].includes(id)) : first;
+      return this.task.status === "completed"
+        ? first.filter((id) => ["retry", "cancel_copies", "resume_seeding", "stop_seeding"].includes(id))
+        : first;
     },
     menu() {
       const items = this.otherActions.slice(this.visibleActions.length).map((id) => ({
@@ -161,8 +163,9 @@ export default {
       return awayText(this.task);
     },
     files() {
+      const published = this.details?.published.length ? this.details.published : this.task.files;
       if (!this.live?.files.length)
-        return this.task.files.map(([path, length], index) => ({
+        return published.map(([path, length], index) => ({
           path,
           length,
           percent: 100,
