@@ -132,6 +132,15 @@ async def test_files_of_a_magnet_link_are_chosen_first(
     assert contents(node.downloads / "series") == contents(series, "Season 5/*.mkv")
 
 
+async def test_finished_torrent_shows_all_its_files(watched: Watched, node: Node, series: Path, tmp_path: Path) -> None:
+    async with swarm(series, tmp_path / "swarm") as seeded:
+        _, task = await node.post("/tasks", {"url": seeded.url})
+        page = await watched.open(f"/tasks/{task['id']}")
+        await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
+    await page.locator(".ac-task-files .ac-show-more").click()
+    await expect(page.locator(".ac-file a")).to_have_count(130)
+
+
 async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series: Path, tmp_path: Path) -> None:
     async def run(*arguments: str) -> str:
         ran = await ariacluster(*arguments, url=f"http://{node.address}")
