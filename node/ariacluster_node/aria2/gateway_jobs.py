@@ -9,6 +9,7 @@ import asyncio
 import re
 from collections.abc import Sequence
 from contextlib import closing
+from functools import cache
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -113,6 +114,7 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         except InvalidInput as error:
             raise GatewayError(BAD_TORRENT, error.message) from None
 
+    @cache  # aria2 makes one download of the files whose torrent has the same address
     def address_of_torrent(link: str) -> str:
         if split(link).scheme == "magnet":
             return _magnet_for_aria2(link, download)

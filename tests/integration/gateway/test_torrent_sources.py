@@ -7,8 +7,10 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.integration.clients.contents import random_files, swarm_of
 from tests.integration.gateway.downloading import LARGE, MARKS, add, messages, wait_for
 from tests.integration.gateway.test_errors import torrent
+from tests.support.folders import content_of
 from tests.support.nodes import Node
 from tests.support.processes import until
 from tests.support.servers import ftp
@@ -29,6 +31,19 @@ async def test_magnet_link_of_a_metalink_is_announced(node: Node) -> None:
         task_id = await add(node, metalink=b64encode(metalink(magnet)).decode())
         await until(lambda: tracker.requests, "the tracker gets an announce")
         await node.call("DELETE", f"/tasks/{task_id}")
+
+
+async def test_files_of_one_torrent_are_downloaded_together(node: Node, tmp_path: Path) -> None:
+    files = random_files(["Pack/a", "Pack/b"], 1000)
+    async with swarm_of(files, tmp_path) as swarm:
+        entries = "".join(
+            f'<file name="{name}"><size>1000</size><metaurl mediatype="torrent" name="{name}">{swarm.url}</metaurl></file>'
+            for name in files
+        )
+        document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{entries}</metalink>'
+        task_id = await add(node, metalink=b64encode(document.encode()).decode())
+        task = await wait_for(node, task_id, lambda found: found["status"] == "completed" or messages(found))
+    assert [content_of(node.downloads / file["path"]) for file in task["files"]] == list(files.values())
 
 
 @pytest.mark.parametrize("role", ["torrent", "web seed", "web seed of an HTTP torrent"])
