@@ -29,6 +29,7 @@ from ariacluster_node.state.commands import (
     COMMAND_VERSION,
     Command,
     CopyCommand,
+    Dismiss,
     Outcome,
     Proposal,
     Refusal,
@@ -87,7 +88,7 @@ MAX_IN_FLIGHT = 8
 """Concurrent proposals of one bulk request. More would delay other requests."""
 
 
-_ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin
+_ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
 
 
 class Fallback(Protocol):

@@ -2,7 +2,7 @@
 
 import secrets
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from msgspec.structs import replace
@@ -22,9 +22,10 @@ from ariacluster.domain.task import (
     TaskState,
     spec_hash,
 )
+from ariacluster_node.standalone import local_changes
 from ariacluster_node.standalone.local_changes import LocalTable, hand_over_commands
 from ariacluster_node.state import commands as c
-from ariacluster_node.state import snapshot
+from ariacluster_node.state import replica, snapshot
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.file_locations import copy_hash
 from ariacluster_node.state.state_machine import apply
@@ -243,3 +244,7 @@ def test_torrent_of_another_node_is_no_duplicate() -> None:
     _, table = apart(c.Submit("other", magnet))
     play(table.state, [c.Submit("first", magnet), c.Submit("second", magnet)], table)
     assert [table.state.tasks[one].state for one in ("first", "second")] == ["pending", "failed"]
+
+
+def test_every_local_command_reaches_the_local_table() -> None:
+    assert set(get_args(local_changes._LOCAL)) <= set(get_args(replica._ABOUT_TASKS))
