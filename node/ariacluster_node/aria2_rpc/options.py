@@ -10,7 +10,7 @@ from typing import Any
 
 from ariacluster.domain.aria2_options import DECIMAL, DOWNLOAD, OPTIONS
 from ariacluster.domain.errors import InvalidInput
-from ariacluster.domain.file_selection import SELECT_FILE, parse_ranges
+from ariacluster.domain.file_selection import METALINK_FILTERS, SELECT_FILE, parse_ranges
 from ariacluster.domain.task import Task, TaskSpec
 from ariacluster.domain.task_validation import MAX_RAW_CHARS, is_header, shorten_trackers
 from ariacluster.messages import to_text
@@ -119,11 +119,14 @@ def task_fields(changes: Mapping[str, str | None], *, has_checksums: bool) -> di
 
 def patch_fields(options: Mapping[str, str], task: Task, *, has_checksums: bool) -> dict[str, Any]:
     """Return the same for `changeOption`. Secrets that the client sends back stay as they are."""
-    shown = _shown_options(task)
+    shown, spec = _shown_options(task), task.spec
+    # A client sees each file of its Metalink as the file 1 of a download. Another selection would fetch another file.
+    is_part = spec.from_rpc and spec.document and not task.torrent and shown.get(SELECT_FILE, "").isdecimal()
+    fixed = (SELECT_FILE, *METALINK_FILTERS) if is_part else ()
     changes = {
         name: value and value.replace(REDACTED + task.id, REDACTED)
         for name, value in to_changes(options).items()
-        if options[name] != shown.get(name)
+        if options[name] != shown.get(name) and name not in fixed
     }
     for name, value in changes.items():
         if value and _PLACEHOLDER.search(value if name == "header" else options[name]):

@@ -139,6 +139,8 @@ async def test_metalink_has_a_gid_for_each_file(
     document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{files}</metalink>'
     found = []
     for gid in await rpc.call("addMetalink", base64.b64encode(document.encode()).decode(), options):
+        if most > 2:
+            assert await rpc.call("changeOption", gid, {"select-file": "1"}) == "OK"
         [file], own = await rpc.call("getFiles", gid), await rpc.call("getOption", gid)
         found.append((file["path"].removeprefix("/downloads/"), file["length"], own.get("select-file")))
     assert found == expected
