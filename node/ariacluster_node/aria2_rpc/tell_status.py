@@ -96,6 +96,7 @@ class StatusReader:
         """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
         if any(task.progress_node or is_active(task) for task in tasks):
             await self._heartbeats.refresh()
+        tasks = [_at_destination(task) if len(task.copies) > 1 else task for task in tasks]
         contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
         wanted = frozenset(keys)
 
@@ -165,6 +166,14 @@ class StatusReader:
                 if (room := room - contents.memory_bytes) < 0:
                     raise RpcError(TOO_LARGE)
         return found
+
+
+def _at_destination(task: Task) -> Task:
+    """Return the task with the copy first at which clients look, even if they have taken its files away. The names of
+    another copy may belong to another download there, and Sonarr deletes the path of a download that it has imported."""
+    return replace(
+        task, copies=tuple(sorted(task.copies, key=lambda one: (not one.delivered, one.surplus, not one.original)))
+    )
 
 
 def is_document_link(task: Task) -> bool:

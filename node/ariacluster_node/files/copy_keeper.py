@@ -540,6 +540,7 @@ def _situation(task: Task) -> object:
     return (
         task.spec,
         task.state,
+        task.hidden,
         [(copy.folder, copy.state, copy.job, copy.surplus, copy.verify) for copy in task.copies],
     )
 
