@@ -240,7 +240,7 @@ def test_torrent_that_was_found_alone_is_kept_for_its_link(is_relinked: bool) ->
 
 
 def test_torrent_of_another_node_is_no_duplicate() -> None:
-    magnet = TaskSpec(urls=(f"magnet:?xt=urn:btih:{'a' * 40}",))
+    magnet = TaskSpec(urls=(f"magnet:?xt=urn:btih:{'a' * 40}",), from_rpc=True)
     _, table = apart(c.Submit("other", magnet))
     play(table.state, [c.Submit("first", magnet), c.Submit("second", magnet)], table)
     assert [table.state.tasks[one].state for one in ("first", "second")] == ["pending", "failed"]
