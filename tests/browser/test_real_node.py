@@ -138,7 +138,7 @@ async def test_finished_torrent_shows_all_its_files(watched: Watched, node: Node
         page = await watched.open(f"/tasks/{task['id']}")
         await expect(page.locator(".ac-task-top")).to_contain_text("Completed", timeout=60_000)
     await page.locator(".ac-task-files .ac-show-more").click()
-    await expect(page.locator(".ac-file a")).to_have_count(130)
+    await expect(page.locator(".ac-task-files .ac-file a[download]")).to_have_count(130)
 
 
 async def test_command_line_chooses_files_of_a_linked_torrent(node: Node, series: Path, tmp_path: Path) -> None:

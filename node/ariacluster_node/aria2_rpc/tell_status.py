@@ -169,7 +169,7 @@ class StatusReader:
 
 
 def _at_destination(task: Task) -> Task:
-    """Return the task with the copy first at which clients look, even if they have taken its files away. The names of
+    """Return the task with its delivered copy first, even if a client has taken those files away. The names of
     another copy may belong to another download there, and Sonarr deletes the path of a download that it has imported."""
     return replace(
         task, copies=tuple(sorted(task.copies, key=lambda one: (not one.delivered, one.surplus, not one.original)))

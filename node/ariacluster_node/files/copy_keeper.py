@@ -540,7 +540,6 @@ def _situation(task: Task) -> object:
     return (
         task.spec,
         task.state,
-        task.hidden,
         [(copy.folder, copy.state, copy.job, copy.surplus, copy.verify) for copy in task.copies],
     )
 

@@ -15,7 +15,7 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotR
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.member import Member
 from ariacluster.domain.name_conflicts import naming_of
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, name_of
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
 from ariacluster_node.files.copy_placement import MIN_FOLLOWED_BYTES, SOURCE_ERROR
@@ -27,7 +27,6 @@ from ariacluster_node.state.file_locations import (
     copy_hash,
     differing_paths,
     folders_of,
-    imported_from,
     may_drop,
     senders_of,
     size_of,
@@ -291,8 +290,7 @@ class CopyWork:
         """Delete a surplus copy if the others allow it. `arrivals`: see `_proof`."""
         assert task.result is not None
         others = [folder for folder in self._stored(task) if folder != copy.folder]
-        imported = [] if others else imported_from(task)
-        if not may_drop(task, copy.folder, others or imported) or await self._files.is_staged(task.id):
+        if not may_drop(task, copy.folder, others) or await self._files.is_staged(task.id):
             if copy.state is CopyState.DROPPING or copy.error:  # the deletion is off, so the copy counts again
                 await self.check(task, error="")
             return
@@ -300,9 +298,7 @@ class CopyWork:
         files, faults, _ = await self._files.look(task.result.manifest)
         if doubted := next((file for number, file in files.items() if file.is_doubted and number not in faults), None):
             raise Conflict("copy.doubted", name=doubted.path)  # so the copy stays in the table
-        kept, proof = await (
-            self._proof(task, others, own, arrivals) if others else self._proof_of_import(task, imported[0], own)
-        )
+        kept, proof = await self._proof(task, others, own, arrivals)
         try:
             await self._replica.change(DropCopy(task.id, copy.folder, kept))
         except NotFound:  # the task has been removed, see `drop_removed`
@@ -373,18 +369,6 @@ class CopyWork:
         if len(proven) < max(1, needed):
             raise Unavailable("copy.unproven", error=error.message)
         return tuple(proven), Proof(own, min(proven.values()) + PROOF_S, fingerprints)
-
-    async def _proof_of_import(self, task: Task, folder: str, own: set[bytes]) -> tuple[tuple[str, ...], Proof]:
-        """Like `_proof`, for a target whose files were taken away. Unless it lacks a file that is still here, it may be
-        this very folder, behind a mount."""
-        assert task.result is not None
-        try:
-            await self._proven_listing(task, folder)
-        except NotFound:
-            is_shared = task.shared_until > 1000 * time.time()
-            if not (is_shared or (await self._files.look(task.result.manifest)).faults):
-                return (folder,), Proof(own, time.time() + PROOF_S)
-        raise Conflict("file_error.last_copy", name=name_of(task))
 
     async def _proven_listing(self, task: Task, folder: str) -> Listing:
         """Return the files of the copy in `folder` with all their digests, once its keeper has found them intact."""

@@ -97,15 +97,9 @@ def is_delivered(task: Task, folders: Folders) -> bool:
     return not delivered.isdisjoint(named) and all(one in delivered or not folders[one].takes_files for one in named)
 
 
-def imported_from(task: Task) -> list[str]:
-    """Return the targets from which a program has taken the delivered files, if it has also cleared the task from its list."""
-    copies = task.copies if task.hidden and not task.spec.copies else ()
-    return [copy.folder for copy in copies if copy.delivered and copy.damage.startswith("file_error.missing")]
-
-
 def may_drop(task: Task, folder: str, kept: Collection[str]) -> bool:
-    """Return whether the copy in `folder` may be deleted if those in `kept` are intact, or `imported_from`."""
-    stored = {*imported_from(task), *(copy.folder for copy in task.copies if copy.state is CopyState.STORED)} - {folder}
+    """Return whether the copy in `folder` may be deleted if those in `kept` are intact."""
+    stored = {copy.folder for copy in task.copies if copy.state is CopyState.STORED} - {folder}
     copy, count = task.copy_in(folder), task.spec.copies or 1
     if copy is None or not copy.surplus or any(other.job is CopyJob.DELIVERY for other in task.copies):
         return False

@@ -105,9 +105,7 @@ async def test_padded_torrent_seeds_after_its_delivery_until_it_is_removed(clust
         assert {path.name: content_of(path) for path in (b.downloads / "padded").iterdir()} == FILES
 
 
-async def test_imported_torrent_keeps_its_paths_and_leaves_its_seeder_when_cleared(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+async def test_imported_torrent_keeps_its_paths_and_its_last_whole_copy(cluster: Cluster, tmp_path: Path) -> None:
     a, b, _ = cluster.nodes
     write_files(b.downloads / "imported")
     async with only_seeder(a, tmp_path / "imported", options={"seed-ratio": "0"}, deliver_to=b.name) as (task, _):
@@ -116,9 +114,9 @@ async def test_imported_torrent_keeps_its_paths_and_leaves_its_seeder_when_clear
         await task_when(b, task, lambda found: found["files"][0]["path"] == "imported/a", "the other copy is the best")
         await call(b, "forceRemove", task["id"])
         assert (await call(b, "getFiles", task["id"]))[0]["path"] == "/downloads/imported.1/a"
-        assert content_of(a.downloads / "imported" / "a") == FILES["a"]
         await call(b, "removeDownloadResult", task["id"])
-        await gone(a.downloads / "imported")
+        assert (await ask(b, "GET", f"/tasks/{task['id']}"))["files"][0]["path"] == "imported/a"
+        assert content_of(a.downloads / "imported" / "a") == FILES["a"]
         assert content_of(b.downloads / "imported.1" / "b") == FILES["b"]
 
 
