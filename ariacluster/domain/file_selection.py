@@ -83,13 +83,14 @@ def selected_numbers(options: Mapping[str, str], count: int) -> Collection[int]:
     )
 
 
-def selected_size(lengths: Sequence[int], options: Mapping[str, str]) -> int:
+def selected_size(lengths: Sequence[int], options: Mapping[str, str], *, is_strict: bool = True) -> int:
     """Return the bytes of the selected files, given the lengths of all files of a document. Return the bytes of all
-    files if only aria2 can tell which ones match. Raise `InvalidInput` if a selected file does not exist."""
+    files if only aria2 can tell which ones match. Raise `InvalidInput` if a selected file does not exist; unless `is_strict`,
+    only if none exists."""
     if SELECT_FILE not in options:
         return sum(lengths)
     wanted = parse_ranges(options[SELECT_FILE])
-    if max(files.stop for files in wanted) > len(lengths):
+    if (wanted[-1][-1] if is_strict else wanted[0][0]) >= len(lengths):
         raise InvalidInput("input.file_count", n=len(lengths), field=f"options.{SELECT_FILE}")
     if any(name in options for name in METALINK_FILTERS):
         return sum(lengths)

@@ -25,6 +25,7 @@ class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
 
     `kind`: `torrent` or `metalink`. `digest`: SHA-256 in hex, by which nodes fetch it. `size`: bytes of the selected
     files, 0 if unknown. `info_hash`: of a torrent, in hex. `has_secrets`: its links contain passkeys, tokens or passwords.
+    `mirrors`: the first links without secrets, if the task is one file of a Metalink; only to show them.
     """
 
     kind: str
@@ -33,6 +34,7 @@ class Document(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     size: int = 0
     info_hash: str = ""
     has_secrets: bool = False
+    mirrors: tuple[str, ...] = ()
 
     @property
     def link(self) -> str:

@@ -488,7 +488,7 @@ class Aria2Methods:
             raise RpcError(f"Cannot change option for GID#{gid_of(task)}")
         wanted, is_document = aria2_options.normalized(options), is_document_link(task)
         fields = aria2_options.patch_fields(wanted, task, has_checksums=is_document)
-        has_names = names_its_files(task.spec.urls, task.spec.options | wanted)
+        has_names = task.torrent is not None or names_its_files(task.spec.urls, task.spec.options | wanted)
         place, paths = path_fields(wanted, self._replica.state, task, has_names=has_names)
         await self._services.submissions.edit(task.id, TaskPatch(**fields, **place), paths)
         return "OK"

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ariacluster.domain import task_validation
 from ariacluster.domain.errors import AriaClusterError
+from ariacluster.domain.name_conflicts import NAME_TAKEN
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
 from ariacluster.domain.url_parser import fields, info_hash_of, split
@@ -25,6 +26,7 @@ from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError, error_fields
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, TaskLists, aria2_status, is_active
+from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.credential_detection import redact_tracker
 from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.contents import FETCH_TIMEOUT_S, MAX_CACHED_BYTES, Contents, TaskContents, has_more_files
@@ -321,6 +323,8 @@ def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
     if _is_magnet(task) and not (task.metadata or task.files_in()):
         return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), _info_hash(task))
+    if task.state is TaskState.FAILED and task.failures and task.failures[-1].message.startswith(NAME_TAKEN):
+        return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))
     is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
     return _path_of(task, name_of(task)) if is_named else ""
 
@@ -346,10 +350,11 @@ def _file(number: int, path: str, length: int, completed: int, uris: Sequence[St
 
 def uris_of(task: Task) -> list[Struct]:
     """Return the answer of `getUris`. Passwords are redacted."""
-    if task.spec.document or task.metadata or _is_magnet(task):
+    if task.metadata or _is_magnet(task):
         return []
     status = "used" if is_active(task) or (task.state in FINAL and task.attempt) else "waiting"
-    return [{"status": status, "uri": url} for url in shown_urls(task)]
+    urls = task.spec.document.mirrors if task.spec.document else shown_urls(task)
+    return [{"status": status, "uri": url} for url in urls]
 
 
 def servers_of(task: Task, live: LiveResource) -> list[Struct]:

@@ -11,6 +11,7 @@ import msgspec
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_selection import same_selection
 from ariacluster.domain.option_changes import have_same_files, start_options
+from ariacluster.domain.seeding import wants_seeding
 from ariacluster.domain.task import (
     DOWNLOADED,
     FINAL,
@@ -124,6 +125,8 @@ def _record_document(state: ClusterState, task: Task, command: RecordDocument, a
     fields: dict[str, Any] = {"linked_document": command.document, "size": max(0, command.size), "validator": ""}
     if command.document.kind == "torrent" and task.metadata is None:
         fields |= {"metadata": command.metadata, "checkpoint": None}
+        if (paths := task.spec.client_paths) and paths.out:  # a folder in `out` is for the torrent, not for its content
+            fields["spec"] = msgspec.structs.replace(task.spec, dir=paths.folder)
     if task.spec.options.get("pause-metadata") == "true" and not (task.metadata or task.linked_document):
         # Without data, any node can resume it, also if this one is gone by then.
         return state.transition(task, "pause", at, reason="", **fields, **({} if task.checkpoint else NO_DATA))
@@ -371,11 +374,18 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
 
 
 def _may_edit_downloaded(task: Task, new: TaskSpec) -> bool:
-    """Return whether the edit changes only the task's delivery, and how it seeds."""
+    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter."""
     old = task.spec
     # A new proxy could read the passkeys in its torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
-    options = new.options if task.seeding and is_safe and have_same_files(old.options, new.options) else old.options
+    if task.seeding:
+        is_allowed = have_same_files(old.options, new.options)
+    else:  # aria2 clients see a delivery as an active download, but it is too late to seed
+        is_same = start_options(old.options) == start_options(new.options)
+        is_allowed = (
+            task.state is TaskState.DELIVERING and is_same and not (task.torrent and wants_seeding(new.options))
+        )
+    options = new.options if is_allowed and is_safe else old.options
     return (
         msgspec.structs.replace(
             old, deliver_to=new.deliver_to, copies=new.copies, client_paths=new.client_paths, options=options

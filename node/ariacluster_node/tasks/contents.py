@@ -10,12 +10,12 @@ from typing import NamedTuple
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.file_selection import selected_numbers
-from ariacluster.domain.task import FileEntry, Task
+from ariacluster.domain.task import FileEntry, Task, TaskState
 from ariacluster.domain.torrent import Torrent, read_torrent
 from ariacluster_node.aria2.document_file import file_of
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.system.concurrency import finish_in_thread, holding_thread_slot
-from ariacluster_node.tasks.uploads import Documents
+from ariacluster_node.tasks.uploads import Documents, numbered_files
 
 FETCH_TIMEOUT_S = 2.0
 """Time for which one request waits for the documents and file lists of other nodes."""
@@ -46,7 +46,7 @@ class Contents(NamedTuple):
     def completed(self, task: Task, pieces: str) -> Iterator[int]:
         """Yield the downloaded bytes of each file. `pieces`: aria2's bitfield in hex."""
         if task.result or self.torrent is None:
-            yield from (file.length if file.selected else 0 for file in self.files)
+            yield from (file.length if file.selected and task.result else 0 for file in self.files)
             return
         size, bits = self.torrent.piece_length, ""
         with suppress(ValueError):
@@ -59,7 +59,12 @@ class Contents(NamedTuple):
 
 def has_more_files(task: Task) -> bool:
     """Return whether `TaskContents` knows more about the task's files than its result."""
-    return task.torrent is not None or _is_cut_off(task)
+    return task.torrent is not None or _is_cut_off(task) or _offers_files(task)
+
+
+def _offers_files(task: Task) -> bool:
+    """Return whether the task is paused at the document behind its link, so that a client can choose files."""
+    return task.state is TaskState.PAUSED and task.linked_document is not None and task.checkpoint is None
 
 
 def _is_cut_off(task: Task) -> bool:
@@ -78,7 +83,7 @@ class TaskContents:
     async def read(self, task: Task, deadline: float | None = None) -> Contents | None:
         """Return the contents of a task that `has_more_files`; None if the node that knows them doesn't answer until
         `deadline` (loop time, s)."""
-        version = task.torrent, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
+        version = task.document, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
         if (cached := self._cache.get(task.id)) and cached[0] == version:
             self._cache.move_to_end(task.id)
             return cached[1]
@@ -96,11 +101,12 @@ class TaskContents:
 
     async def _load(self, task: Task, deadline: float) -> Contents:
         wanted, published = Contents(()), task.files_in()
-        if document := task.torrent:
+        if document := task.linked_document if _offers_files(task) else task.torrent:
+            convert = _from_torrent if task.torrent else _from_metalink
             async with asyncio.timeout_at(deadline):
                 await self._documents.ensure_local(document.digest)
             async with holding_thread_slot():  # first, or each waiting request would have the document in memory
-                wanted = await finish_in_thread(_from_torrent, task, await self._documents.read(document.digest))
+                wanted = await finish_in_thread(convert, task, await self._documents.read(document.digest))
         if _is_cut_off(task) and not (published := await finish_in_thread(_derive_paths, task, wanted.files)):
             async with asyncio.timeout_at(deadline):
                 published = await self._task_files.published(task)
@@ -116,6 +122,14 @@ def _from_torrent(task: Task, data: bytes) -> Contents:
         for number, file in enumerate(torrent.files, 1)
     ]
     return Contents(files, torrent._replace(files=(), web_seeds=(), size=sum(file.length for file in files)))
+
+
+def _from_metalink(task: Task, data: bytes) -> Contents:
+    files, folder = numbered_files(data, task.spec.options), f"{task.spec.dir}/" if task.spec.dir else ""
+    selected = selected_numbers(task.spec.options, len(files))
+    return Contents(
+        [ContentFile(folder + one.name, one.size, number in selected) for number, one in enumerate(files, 1)]
+    )
 
 
 def _in_published_order(files: Sequence[ContentFile]) -> list[ContentFile]:

@@ -125,7 +125,7 @@ class Submissions:
     ) -> list[str]:
         """Submit the download of an aria2 client, and return the ids of its tasks: an uploaded Metalink has one for each file.
         `task_id`: an unused id for the first. `repeats`: the task from which `create` has its secrets."""
-        spec = await self._with_document(create) or self._spec(create, repeats)
+        spec = await self._with_document(create, is_strict=False) or self._spec(create, repeats)
         spec = msgspec.structs.replace(spec, from_rpc=True, client_paths=paths)
         if paths:
             task_validation.validate_size(spec)
@@ -313,7 +313,7 @@ class Submissions:
             resolve_delivery=True,
         )
 
-    async def _with_document(self, create: TaskCreate) -> TaskSpec | None:
+    async def _with_document(self, create: TaskCreate, *, is_strict: bool = True) -> TaskSpec | None:
         """Store an uploaded document on a majority of the nodes. Return None if there is none."""
         given = {"torrent": create.torrent, "metalink": create.metalink}
         uploads = {kind: text for kind, text in given.items() if text is not None}
@@ -327,7 +327,7 @@ class Submissions:
         spec = self._spec(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
         [(kind, text)] = uploads.items()
         await self._catch_up()
-        document = await self._documents.add(kind, text, spec.options)
+        document = await self._documents.add(kind, text, spec.options, is_strict=is_strict)
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
     def _spec(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
@@ -385,7 +385,7 @@ class Submissions:
         if file_selection.same_selection(new.options, task.spec.options):
             return None
         if document := task.torrent or new.document:
-            return await self._documents.size_of(document, new.options)
+            return await self._documents.size_of(document, new.options, is_strict=not new.from_rpc)
         return 0 if any(map(task_validation.is_document, new.urls)) else None
 
     async def _catch_up(self) -> None:

@@ -7,14 +7,14 @@ state refers to, so that any node can run the task, and deletes those that have 
 import asyncio
 import base64
 import binascii
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import structlog
 from msgspec.structs import replace
 
 from ariacluster.domain import file_selection
 from ariacluster.domain.errors import AriaClusterError, InvalidInput, NoQuorum, NotFound, PayloadTooLarge, Unavailable
-from ariacluster.domain.metalink import read_metalink, with_base_uri
+from ariacluster.domain.metalink import MetalinkFile, read_metalink, with_base_uri
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, MAX_TEXT, Document, Task, TaskSpec, digest_of
 from ariacluster.domain.torrent import read_torrent
 from ariacluster_node.aria2.document_file import DocumentFile, decompress, file_of
@@ -43,6 +43,9 @@ KEEP_UNUSED_S = 3_600.0
 MAX_PARTS = 1_000
 """A Metalink with more downloads stays one task, because each task reads the whole document."""
 
+MAX_MIRRORS, MAX_MIRROR_BYTES = 3, 300
+"""Limits of the links that each of these tasks shows, because every node keeps them in memory."""
+
 CHUNK_SIZE = 5_000
 """Tasks checked before the event loop continues with other work: about 1 ms."""
 
@@ -62,12 +65,12 @@ class Documents:
 
     # -- upload --------------------------------------------------------------------------------------------------
 
-    async def add(self, kind: str, text: str, options: Mapping[str, str]) -> Document:
+    async def add(self, kind: str, text: str, options: Mapping[str, str], *, is_strict: bool = True) -> Document:
         """Decode and check a base64 upload, and store it on a majority of the voters. Raises `InvalidInput` with the
-        name of the field or option, `NoQuorum` if no majority stores it."""
+        name of the field or option, `NoQuorum` if no majority stores it. `is_strict`: see `selected_size`."""
         async with holding_thread_slot():  # once, or each waiting request would keep its decompressed document
             data = await finish_in_thread(_decode, kind, text)
-            document = await finish_in_thread(_read, kind, data, options)
+            document = await finish_in_thread(_read, kind, data, options, is_strict)
             await self._store_local(document.digest, data)
         await self._replicate(document.digest, data)
         return document
@@ -84,12 +87,12 @@ class Documents:
         await self._replicate(document.digest, file.data)
         return document
 
-    async def size_of(self, document: Document, options: Mapping[str, str]) -> int:
+    async def size_of(self, document: Document, options: Mapping[str, str], *, is_strict: bool) -> int:
         """Return the size in bytes of the files that `options` select; 0 if unknown. Raises `InvalidInput` for a wrong
         option, `Unavailable` if the document can't be fetched now."""
         async with holding_thread_slot():  # first, or each waiting request would have the document in memory
             data = await self._data_of(document)
-            return (await finish_in_thread(_read, document.kind, data, options)).size
+            return (await finish_in_thread(_read, document.kind, data, options, is_strict)).size
 
     async def file_of(self, document: Document, options: Mapping[str, str]) -> DocumentFile:
         """Return the document in the form that aria2 needs. Raises `NotFound` if no node can send it now."""
@@ -255,7 +258,7 @@ def _decode(kind: str, text: str) -> bytes:
     return decompress(kind, data)
 
 
-def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
+def _read(kind: str, data: bytes, options: Mapping[str, str], is_strict: bool = True) -> Document:
     if kind == "torrent":
         torrent = read_torrent(data)
         name, info_hash = torrent.name, torrent.info_hash
@@ -266,7 +269,7 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
         files = read_metalink(with_base_uri(data, options)).files
         name, lengths, info_hash = _display_name(file.name for file in files), [file.size for file in files], ""
         links, has_passkey = [url for file in files for url in file.urls], False
-    size = file_selection.selected_size(lengths, options)
+    size = file_selection.selected_size(lengths, options, is_strict=is_strict)
     return Document(
         kind=kind,
         digest=digest_of(data),
@@ -277,10 +280,15 @@ def _read(kind: str, data: bytes, options: Mapping[str, str]) -> Document:
     )
 
 
+def numbered_files(data: bytes, options: Mapping[str, str]) -> list[MetalinkFile]:
+    """Return the files of a Metalink that `select-file` counts."""
+    filters = {(name, options[name]) for name in file_selection.METALINK_FILTERS if options.get(name)}
+    return [file for file in read_metalink(with_base_uri(data, options)).files if filters <= file.filters]
+
+
 def _split(document: Document, data: bytes, options: Mapping[str, str]) -> dict[str, Document]:
     """Return the selected downloads of a Metalink by their `select-file`. Files of the same torrent are one download."""
-    filters = {(name, options[name]) for name in file_selection.METALINK_FILTERS if options.get(name)}
-    files = [file for file in read_metalink(with_base_uri(data, options)).files if filters <= file.filters]
+    files = numbered_files(data, options)
     groups: dict[str | int, list[int]] = {}
     for number in sorted(file_selection.selected_numbers(options, len(files))):
         groups.setdefault(next(iter(files[number - 1].documents), number), []).append(number)
@@ -289,9 +297,14 @@ def _split(document: Document, data: bytes, options: Mapping[str, str]) -> dict[
             document,
             name=_display_name(files[number - 1].name for number in numbers)[:MAX_NAME_CHARS],
             size=min(sum(files[number - 1].size for number in numbers), document.size),
+            mirrors=_shown_mirrors(files[numbers[0] - 1].urls) if len(numbers) == 1 else (),
         )
         for numbers in groups.values()
     }
+
+
+def _shown_mirrors(urls: Sequence[str]) -> tuple[str, ...]:
+    return tuple(url for url in urls[:MAX_MIRRORS] if len(url.encode()) <= MAX_MIRROR_BYTES and redact_url(url) == url)
 
 
 def _display_name(names: Iterable[str]) -> str:

@@ -117,7 +117,8 @@ class Completion:
     def _request(self, task: Task, content: int) -> PublishRequest:
         download = self._aria2.downloads.get(task.id)
         name, files = task.spec.out or "", download.files if download else ()
-        if task.spec.from_rpc and task.linked_document:
+        # A small download ends before its Metalink is recorded.
+        if task.spec.from_rpc and (task.linked_document or (download and download.document)):
             name = ""  # for aria2, `out` names the torrent or Metalink behind a link, not its content
         return PublishRequest(
             task.id,

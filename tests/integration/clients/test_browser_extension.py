@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.integration.clients.contents import downloaded
 from tests.integration.clients.rpc_server import Server
 from tests.support.servers.origin import Origin
 
@@ -45,3 +46,15 @@ async def test_empty_values_leave_the_name_to_the_site(server: Server, web: Orig
     saved = await hand_over(server, link, {"header": ["Cookie: "], "referer": "", "out": ""})
 
     assert saved == ("setup.exe", web.body(link))
+
+
+async def test_content_of_a_metalink_keeps_its_own_name(server: Server, web: Origin) -> None:
+    file = f'<file name="disk.iso"><url>{web.put("/disk", b"image")}</url></file>'
+    document = f'<metalink xmlns="urn:ietf:params:xml:ns:metalink">{file}</metalink>'
+    link = web.put("/mirrors", document.encode(), "application/metalink4+xml")
+
+    first = await server.result(await server.call("addUri", [link], {"dir": str(server.folder), "out": "disk.meta4"}))
+    for gid in first.get("followedBy", ()):
+        await server.result(gid)
+
+    assert downloaded(server.folder)["disk.iso"] == b"image"

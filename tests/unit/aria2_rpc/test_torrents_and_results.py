@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from ariacluster.domain.task import Copy, FileEntry, Result, TaskSpec
+from ariacluster.domain.task import Copy, FailureKind, FileEntry, Result, TaskSpec
+from ariacluster.messages import message
 from ariacluster_node.aria2_rpc.gids import paired_gid
 from ariacluster_node.state import commands as c
 from ariacluster_node.tasks import uploads
@@ -18,6 +19,10 @@ from tests.unit.aria2_rpc.test_methods import RpcClient, served
 T, C, NODE = "1234567800000001", "12345678fffffffe", "m" * 8
 MAGNET = f"magnet:?xt=urn:btih:{'a' * 40}&dn=Name&tr=http%3A%2F%2Ft%2Fannounce%3Fpasskey%3Dsecret123"
 NAMES = [f"{number:03}.mkv" for number in range(130, 0, -1)]
+METALINK = base64.b64encode(
+    b'<metalink xmlns="urn:ietf:params:xml:ns:metalink"><file name="z"><url>http://a/z</url><url>http://me:pw@b/z</url></file>'
+    b'<file name="a"><url>http://a/a</url></file></metalink>'
+).decode()
 PADDED = {"b": 3, ".pad/1": 1, "a": 6, "c": 2}
 
 
@@ -181,3 +186,47 @@ async def test_any_host_name_works_only_with_a_secret(site: FakeSite, secret: st
         assert (await rpc.post(call, Host="aria2.example.org:6800"))[0] == status
         async with rpc.session.get(f"{rpc.url}/tasks", headers={"Host": "aria2.example.org"}) as response:
             assert response.status == 403
+
+
+async def test_selection_may_end_after_the_last_file(site: FakeSite, rpc: RpcClient) -> None:
+    assert len(await rpc.call("addMetalink", METALINK, {"select-file": "2-9"})) == 1
+    await rpc.call("addUri", [MAGNET], {"gid": T})
+    await follow(site, PADDED)
+    assert await rpc.call("changeOption", C, {"select-file": "3-9"}) == "OK"
+    assert await rpc.call("changeOption", C, {"select-file": "5-9"}) != "OK"
+    assert site.nodes["m"].task(T).size == 8
+
+
+async def test_metalink_file_shows_its_mirrors_without_secrets(rpc: RpcClient) -> None:
+    first, _ = await rpc.call("addMetalink", METALINK)
+    assert (await rpc.call("getFiles", first))[0]["uris"] == [{"status": "waiting", "uri": "http://a/z"}]
+
+
+async def test_paused_link_to_a_metalink_offers_its_files(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", ["http://a/x.meta4"], {"gid": T, "pause-metadata": "true"})
+    document = await site.nodes["m"].documents.add("metalink", METALINK, {})
+    await site.commit(c.Assign(T, 1, NODE, ""), c.RecordDocument(T, 1, document, FileEntry("x.meta4", 9)))
+    assert [file["path"] for file in await rpc.call("getFiles", T)] == ["/downloads/z", "/downloads/a"]
+
+
+async def test_folder_in_out_does_not_apply_to_a_linked_torrent(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", ["http://a/get"], {"gid": T, "dir": "tv", "out": "t/x.torrent"})
+    await follow(site, {"a": 4})
+    assert site.nodes["m"].task(T).spec.dir == "tv"
+    assert await rpc.call("changeOption", C, {"dir": "films"}) == "OK"
+    assert site.nodes["m"].task(T).spec.dir == "films"
+
+
+async def test_limit_can_change_during_delivery(site: FakeSite, rpc: RpcClient) -> None:
+    await site.commit(c.Submit(T, TaskSpec(urls=(MAGNET,), deliver_to="n" * 8)))
+    await follow(site, {"a": 4})
+    await site.commit(complete({"a": 4}))
+    assert await rpc.call("changeOption", C, {"max-download-limit": "1M"}) == "OK"
+    assert await rpc.call("changeOption", C, {"seed-ratio": "2"}) != "OK"
+
+
+async def test_error_13_has_the_path_that_is_taken(site: FakeSite, rpc: RpcClient) -> None:
+    await rpc.call("addUri", ["http://a/get"], {"gid": T})
+    reason = message("storage.name_taken", path="f.iso")
+    await site.commit(c.Assign(T, 1, NODE, ""), c.Fail(T, 1, FailureKind.NODE, 13, reason, 0, permanent=True))
+    assert (await rpc.call("getFiles", T))[0]["path"] == "/downloads/f.iso"
