@@ -7,6 +7,7 @@ import unicodedata
 from collections.abc import Callable, Iterable
 from email.errors import MessageError
 from email.header import decode_header, make_header
+from functools import cache
 from itertools import count
 from urllib.parse import unquote_to_bytes
 
@@ -221,16 +222,17 @@ def distinct_paths(paths: Iterable[str], rename: Callable[[str], str], claim: Ca
             name = numbered(wanted, next(numbers))
         return folder + name
 
-    chosen = []
-    for path in paths:
-        *parents, name = path.split("/")
+    @cache  # thousands of files may share a folder that is thousands of levels deep
+    def folder_for(prefix: str) -> str:
         folder = ""
-        for parent in parents:
+        for parent in prefix.split("/")[:-1]:
             if (folder, parent) not in folders:
                 folders[folder, parent] = f"{free(folder, parent, True)}/"
             folder = folders[folder, parent]
-        chosen.append(free(folder, name, False))
-    return chosen
+        return folder
+
+    parts = (path.rpartition("/") for path in paths)
+    return [free(folder_for(parent + slash), name, False) for parent, slash, name in parts]
 
 
 def folded(path: str) -> str:

@@ -2,19 +2,22 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from ariacluster.domain.errors import Overloaded
 from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError
 from ariacluster_node.aria2_rpc.methods import MULTICALL, READING, URIS, Aria2Methods, Call, Caller, check_parameters
-from ariacluster_node.aria2_rpc.tell_status import LazyList
+from ariacluster_node.aria2_rpc.tell_status import LazyList, Struct
 
 MAX_CALLS = 10_000
 """Calls of one request, over all its batches and multicalls: as many as a batch of the REST API has tasks."""
 
 MAX_BYTES = 16 * 1024 * 1024
 """Size limit of a response."""
+
+MAX_DETAILED_BYTES = MAX_BYTES - 2 * 1024 * 1024
+"""Lists that would end after this are summarized, so that a huge torrent leaves room for the other downloads."""
 
 MAX_WORK_S = 2.0
 """Processor time for calls that change nothing, after which no further call starts. The size limit is not enough: looking up an
@@ -136,7 +139,7 @@ class Response:
         syntax = self._syntax
         if isinstance(value, LazyList):
             self.body += syntax.array.start
-            for place, item in enumerate(value):
+            for place, item in enumerate(self._items_of(value)):
                 self.body += syntax.separator if place else b""
                 start = len(self.body)
                 await self._add_value(item)
@@ -155,6 +158,13 @@ class Response:
         # Check only after structs. Methods that change something return none, so their success never turns into an error.
         if isinstance(value, dict):
             self._check_budget()
+
+    def _items_of(self, items: LazyList) -> Iterable[Struct]:
+        if summary := items.summary:
+            size = summary.length * max(MIN_ITEM_BYTES, len(self._syntax.encode(summary.item))) + summary.chars
+            if len(self.body) + self._reserved + size > MAX_DETAILED_BYTES:
+                return [summary.item]
+        return items
 
     def _count_calls(self, calls: int) -> None:
         if self._calls + calls > MAX_CALLS:

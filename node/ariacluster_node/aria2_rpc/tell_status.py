@@ -9,7 +9,7 @@ import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -72,11 +72,21 @@ MAX_CACHED = 1_000
 _NO_PROGRESS = Progress(attempt=0)
 
 
-class LazyList:
-    """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response."""
+class Summary(NamedTuple):
+    """An `item` that stands for a list of `length` similar ones, which have `chars` more characters together."""
 
-    def __init__(self, items: Callable[[], Iterable[Struct]]) -> None:
+    item: Struct
+    length: int
+    chars: int
+
+
+class LazyList:
+    """A list that may be long. Its items are computed one by one while it is encoded, and only as many as fit the response.
+    `summary` replaces a list that doesn't fit."""
+
+    def __init__(self, items: Callable[[], Iterable[Struct]], summary: Summary | None = None) -> None:
         self._items = items
+        self.summary = summary
 
     def __iter__(self) -> Iterator[Struct]:
         return iter(self._items())
@@ -222,9 +232,12 @@ def status_of(
         **error_fields(task),
     }
     if not wanted or "files" in wanted:
+        listed = contents if contents and contents.files else None
         files = LazyList(
-            lambda: _content_files(task, contents, pieces) if contents else _files(task, total, completed, live)
+            lambda: _content_files(task, listed, pieces) if listed else _files(task, total, completed, live)
         )
+        if torrent and listed and len(listed.files) > 1:
+            files.summary = Summary(_file(1, _path(task), total, completed, []), len(listed.files), listed.path_chars)
         # Most downloads have one file, and a plain list is encoded faster.
         status["files"] = files if contents or live or (task.result and task.result.file_count > 1) else list(files)
     if task.result and (not wanted or "bitfield" in wanted):

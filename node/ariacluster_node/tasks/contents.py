@@ -23,6 +23,9 @@ FETCH_TIMEOUT_S = 2.0
 MAX_CACHED_BYTES = 100_000_000
 """Enough for more files than fit into a response, so that a client that polls a long list finds it cached."""
 
+MAX_PATHS_CHARS = 20_000_000
+"""Limit for all paths of a task. More fit into no response, and would push the other tasks out of the cache."""
+
 _ITEM_BYTES = 250
 """Memory of a file or tracker besides its text."""
 
@@ -37,11 +40,13 @@ class ContentFile(NamedTuple):
 
 
 class Contents(NamedTuple):
-    """`files`: in the order of their numbers in `select-file`. `torrent`: the rest of the document, without files."""
+    """`files`: in the order of their numbers in `select-file`. `torrent`: the rest of the document, without files.
+    `files` is empty if their paths have more than `MAX_PATHS_CHARS`."""
 
     files: Sequence[ContentFile]
     torrent: Torrent | None = None
     memory_bytes: int = 0
+    path_chars: int = 0
 
     def completed(self, task: Task, pieces: str) -> Iterator[int]:
         """Yield the downloaded bytes of each file. `pieces`: aria2's bitfield in hex."""
@@ -167,6 +172,10 @@ def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) 
         files = [file._replace(path=moved(file.path)) for file in files]
     elif published:
         files = [ContentFile(file.path, file.length) for file in published]
+    if (path_chars := sum(len(file.path) for file in files)) > MAX_PATHS_CHARS:
+        files = ()
     trackers = (url for tier in wanted.torrent.trackers for url in tier) if wanted.torrent else ()
     texts = (*(file.path for file in files), *trackers)
-    return Contents(files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES)
+    return Contents(
+        files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES, path_chars
+    )

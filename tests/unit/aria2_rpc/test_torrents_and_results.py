@@ -230,3 +230,14 @@ async def test_error_13_has_the_path_that_is_taken(site: FakeSite, rpc: RpcClien
     reason = message("storage.name_taken", path="f.iso")
     await site.commit(c.Assign(T, 1, NODE, ""), c.Fail(T, 1, FailureKind.NODE, 13, reason, 0, permanent=True))
     assert (await rpc.call("getFiles", T))[0]["path"] == "/downloads/f.iso"
+
+
+@pytest.mark.parametrize("limit", ["aria2_rpc.bounded_response.MAX_DETAILED_BYTES", "tasks.contents.MAX_PATHS_CHARS"])
+async def test_huge_torrent_is_listed_as_its_folder(
+    site: FakeSite, rpc: RpcClient, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(f"ariacluster_node.{limit}", 1_000)
+    await rpc.call("addUri", [MAGNET], {"gid": T})
+    await follow(site, dict.fromkeys(NAMES, 1))
+    [status] = await rpc.call("tellActive")
+    assert [(file["path"], file["length"]) for file in status["files"]] == [("/downloads/Pack", "130")]
