@@ -244,6 +244,8 @@ def counts_as_attempt(task: Task, failure: Failure) -> bool:
     if failure.kind is FailureKind.LOST:
         return False
     if counts_tries(task, failure.fetched):
+        if failure.message == "failure.undelivered":  # only the first such attempt has got further than the others
+            return any(f.message == failure.message for f in task.failures)
         return failure.kind is FailureKind.CONTENT or not _advanced(task, failure, by=1)
     if failure.kind in SERVER_PROBLEMS:
         return False

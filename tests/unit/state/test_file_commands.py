@@ -214,3 +214,12 @@ def test_largest_reports_fit_into_a_log_entry(length: int) -> None:
     for command in (complete, found):
         proposal = Proposal(id="p" * 32, at=2**62, node="n" * 16, commands=(command,))
         assert len(msgpack.encode(proposal)) < MAX_PROPOSAL_BYTES - 1_000
+
+
+def test_files_lost_before_delivery_do_not_use_up_the_only_try() -> None:
+    cluster = downloaded(deliver_to="b", from_rpc=True, options={"max-tries": "1"})
+    cluster.report("a", CopyState.DAMAGED)
+    assert cluster.apply(LoseFiles("t"), Assign("t", 2, "a", ""), Complete("t", 2, RESULT)) == [None] * 3
+    cluster.report("a", CopyState.DAMAGED)
+    assert cluster.apply(LoseFiles("t")) == [None]
+    assert cluster.task.state is TaskState.FAILED
