@@ -328,8 +328,11 @@ class CopyWork:
         """Delete those files of an attempt that has lost which a copy of the task has, too."""
         assert task.result is not None
         pair = manifest_id, task.result.manifest
-        if pair in self._differing or not (stored := self._stored(task)) or await self._files.is_staged(task.id):
+        has_copy = any(copy.state is CopyState.STORED for copy in task.copies)
+        if pair in self._differing or not has_copy or await self._files.is_staged(task.id):
             return
+        if not (stored := self._stored(task)):
+            raise NotReady("file_error.outdated")  # the error brings another try when a lost node is back
         _, proof = await self._proof(task, stored, await self._contents(manifest_id), {}, needed=1)
         await self._replica.sync()  # otherwise that attempt might be the newer one
         if self._current(task.id).result != task.result:
