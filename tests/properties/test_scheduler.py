@@ -23,6 +23,7 @@ from ariacluster_node.state.commands import (
     Proposal,
     Register,
     Release,
+    StopSeeding,
     Submit,
     UpdateSettings,
 )
@@ -212,8 +213,13 @@ class Situation:
         raise AssertionError("it never converges")
 
     def judge(self, one: Command) -> None:
-        assert isinstance(one, Release | Assign | Move)
+        assert isinstance(one, Release | Assign | Move | StopSeeding)
         task = self.state.tasks[one.task]
+        if isinstance(one, StopSeeding):
+            assert task.seeder is not None
+            view = self.views.get(task.seeder)
+            assert not view or self.lost(task.seeder) or view.member.witness or view.member.folder_away, "it can seed"
+            return
         if isinstance(one, Release):
             self._judge_release(task)
             return

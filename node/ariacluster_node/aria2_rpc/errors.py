@@ -16,8 +16,6 @@ _CODES = {
     retry.FILE_CHANGED: retry.CANNOT_RESUME,
     retry.NEEDS_FTPS: retry.FTP_REFUSED,
     retry.FILE_SYSTEM_LIMIT: retry.IO_ERROR,
-    retry.WEB_PAGE: retry.BAD_RESPONSE,
-    retry.WHOLE_PAGE: retry.BAD_RESPONSE,
 }
 """aria2's nearest codes for the node's own. It has 1 for the others, such as a refused connection or a TLS error."""
 

@@ -126,7 +126,7 @@ class TaskLists:
 
     def speeds(self) -> tuple[int, int]:
         """Return the download speed of the active tasks together, and the upload speed of all nodes."""
-        progresses = map(self.progress, self.active())
+        progresses = (self._node_status.progress(task.node, task.id) for task in self.active() if task.result is None)
         reports = [view.report for view in self._node_status.views() if view.online and view.report]
         return sum(progress.speed for progress in progresses if progress), sum(
             report.upload_speed for report in reports

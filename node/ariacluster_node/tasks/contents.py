@@ -89,13 +89,21 @@ class TaskContents:
         """Return the contents of a task that `has_more_files`; None if the node that knows them doesn't answer until
         `deadline` (loop time, s)."""
         version = task.document, task.spec, task.result, [(copy.folder, copy.paths) for copy in task.copies[:1]]
-        if (cached := self._cache.get(task.id)) and cached[0] == version:
-            self._cache.move_to_end(task.id)
-            return cached[1]
-        try:
-            contents = await self._load(task, deadline or asyncio.get_running_loop().time() + FETCH_TIMEOUT_S)
-        except (AriaClusterError, TimeoutError):
+        if known := self._cached(task.id, version):
+            return known
+        timeout = FETCH_TIMEOUT_S if deadline is None else deadline - asyncio.get_running_loop().time()
+        with suppress(AriaClusterError, TimeoutError):
+            async with holding_thread_slot():  # for all steps, or each waiting request would have the files in memory
+                return self._cached(task.id, version) or self._remember(task, version, await self._load(task, timeout))
+        return None
+
+    def _cached(self, task_id: str, version: object) -> Contents | None:
+        if (cached := self._cache.get(task_id)) is None or cached[0] != version:
             return None
+        self._cache.move_to_end(task_id)
+        return cached[1]
+
+    def _remember(self, task: Task, version: object, contents: Contents) -> Contents:
         if outdated := self._cache.pop(task.id, None):
             self._cached_bytes -= outdated[1].memory_bytes
         self._cache[task.id] = version, contents
@@ -104,16 +112,15 @@ class TaskContents:
             self._cached_bytes -= self._cache.popitem(last=False)[1][1].memory_bytes
         return contents
 
-    async def _load(self, task: Task, deadline: float) -> Contents:
+    async def _load(self, task: Task, timeout: float) -> Contents:
         wanted, published = Contents(()), task.files_in()
         if document := task.linked_document if _offers_files(task) else task.torrent:
             convert = _from_torrent if task.torrent else _from_metalink
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout(timeout):
                 await self._documents.ensure_local(document.digest)
-            async with holding_thread_slot():  # first, or each waiting request would have the document in memory
-                wanted = await finish_in_thread(convert, task, await self._documents.read(document.digest))
+            wanted = await finish_in_thread(convert, task, await self._documents.read(document.digest))
         if _is_cut_off(task) and not (published := await finish_in_thread(_derive_paths, task, wanted.files)):
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout(timeout):
                 published = await self._task_files.published(task)
         return await finish_in_thread(_as_published, task, wanted, published)
 

@@ -190,15 +190,19 @@ async def test_waiting_tasks_name_the_host_at_fault(cluster: Cluster, origin: Or
         url = origin.url("/a.bin", redirect=target)
         options = {"all-proxy": target} if fault == "proxy" else {}
         host, own = (link.split("/")[2] for link in (target, url))
-        tried = await submit(node, url=url, options=options, node=node.name)
+        # One link with a 503 doesn't hold its server, but two do.
+        links = [
+            origin.url(f"/{number}.bin", redirect=target) for number in range(2 if fault == "busy redirect" else 1)
+        ]
+        tried = [await submit(node, url=link, options=options, node=node.name) for link in links]
 
         async def waits() -> bool:
-            return host in (await rpc(node, "tellStatus", tried)).get("errorMessage", "")
+            return all([host in (await rpc(node, "tellStatus", one)).get("errorMessage", "") for one in tried])
 
         await until(waits, "aria2 clients see the cause", timeout=30)
         _, untried = await node.post("/tasks", {"url": url, "options": options, "node": node.name, "force": True})
         assert untried["attempt"] == 0, untried
-        for reason in (untried["reason"], (await node.get(f"/tasks/{tried}"))[1]["reason"]):
+        for reason in (untried["reason"], (await node.get(f"/tasks/{tried[0]}"))[1]["reason"]):
             assert host in reason and not reason.startswith((f"{own} cannot", f"{own} asked")), reason
-        for task in (tried, untried["id"]):
+        for task in (*tried, untried["id"]):
             await node.call("DELETE", f"/tasks/{task}")
