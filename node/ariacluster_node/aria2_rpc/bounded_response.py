@@ -174,7 +174,8 @@ class Response:
     def _check_budget(self) -> None:
         if len(self.body) + self._reserved > MAX_BYTES:
             self._refusal = TOO_LARGE
-        if not self._refusal and (more := len(self.body) - self._taken) > 0:
+        # Memory is counted when the body has grown by 5 %: doing so for each item takes a quarter of a list's time.
+        if not self._refusal and (more := len(self.body) - self._taken) > self._taken // 20:
             self._taken += more
             try:
                 self._take_memory(more)

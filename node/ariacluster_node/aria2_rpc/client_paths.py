@@ -17,7 +17,7 @@ from ariacluster_node.state.cluster_state import ClusterState
 ROOT = "/downloads"
 """The name of the download folder in every cluster."""
 
-_UNSET = ClientPaths(root=ROOT)
+_UNSET, _DEFAULT = ClientPaths(root=ROOT), ClientPaths(root=ROOT, dir=ROOT)
 
 
 def resolve(path: str, state: ClusterState) -> ClientPaths:
@@ -96,6 +96,8 @@ def client_path(task: Task, path: str) -> str:
 def _paths_of(spec: TaskSpec) -> ClientPaths:
     """Return the task's paths with a `dir`, even if no client has set one."""
     paths = spec.client_paths or _UNSET
+    if paths is _UNSET and not spec.dir:
+        return _DEFAULT
     return paths if paths.dir else ClientPaths(root=paths.root, dir=_join(paths.root, spec.dir), folder=spec.dir)
 
 

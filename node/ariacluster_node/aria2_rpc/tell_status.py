@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -18,14 +19,14 @@ from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.name_conflicts import NAME_TAKEN
 from ariacluster.domain.task import FINAL, Task, TaskState, name_of
 from ariacluster.domain.torrent import Torrent
-from ariacluster.domain.url_parser import fields, info_hash_of, split
+from ariacluster.domain.url_parser import fields, split
 from ariacluster.protocol.resources import LiveResource, LiveServer
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.client_paths import client_dir, client_path
 from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError, error_fields
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.options import shown_urls
-from ariacluster_node.aria2_rpc.task_lists import STOPPED, TaskLists, aria2_status, is_active
+from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
 from ariacluster_node.state.retry import details_of
 from ariacluster_node.system.credential_detection import redact_tracker
 from ariacluster_node.system.status_report import Progress
@@ -106,13 +107,15 @@ class StatusReader:
 
     async def describe(self, tasks: Sequence[Task], keys: Sequence[str] = ()) -> LazyList:
         """Return the descriptions of the tasks. `keys`: the fields to return; all if there are none."""
-        if any(task.progress_node or is_active(task) for task in tasks):
+        if any(task.progress_node or is_active(task) for task in tasks if task.attempt):
             await self._heartbeats.refresh()
         tasks = [_at_destination(task) if len(task.copies) > 1 else task for task in tasks]
         contents = await self._contents_of(tasks) if not keys or not CONTENT_KEYS.isdisjoint(keys) else {}
         wanted = frozenset(keys)
 
         def describe(task: Task) -> Struct:
+            if not task.attempt:  # no node has reported on it, as on most tasks of a long list
+                return status_of(task, None, contents.get(task.id), None, wanted)
             return status_of(task, self._lists.progress(task), contents.get(task.id), self.latest(task), wanted)
 
         return LazyList(lambda: map(describe, tasks))
@@ -207,8 +210,8 @@ def status_of(
     if task.result is not None:
         total = downloaded = task.result_bytes
     else:
-        total, downloaded = task.size if task.torrent else progress.total or task.size, progress.completed
-    torrent, info_hash = contents.torrent if contents else None, _info_hash(task)
+        total, downloaded = progress.total if progress.total and not task.torrent else task.size, progress.completed
+    torrent, info_hash = contents.torrent if contents else None, task.info_hash
     if not (total or has_arrived) and (task.result or task.document):
         total = 1  # an empty download needs a byte that can be missing
     completed = _arrived(task, downloaded, total)
@@ -229,17 +232,20 @@ def status_of(
         "totalLength": str(total),
         "uploadLength": str(max(task.uploaded, progress.uploaded)),
         "uploadSpeed": str(current.upload_speed),
-        **error_fields(task),
     }
+    if task.failures or state not in WAITING:
+        status |= error_fields(task)
     if not wanted or "files" in wanted:
-        listed = contents if contents and contents.files else None
-        files = LazyList(
-            lambda: _content_files(task, listed, pieces) if listed else _files(task, total, completed, live)
-        )
-        if torrent and listed and len(listed.files) > 1:
-            files.summary = Summary(_file(1, _path(task), total, completed, []), len(listed.files), listed.path_chars)
-        # Most downloads have one file, and a plain list is encoded faster.
-        status["files"] = files if contents or live or (task.result and task.result.file_count > 1) else list(files)
+        if contents and contents.files:
+            status["files"] = files = LazyList(partial(_content_files, task, contents, pieces))
+            if torrent and len(contents.files) > 1:
+                files.summary = Summary(
+                    _file(1, _path(task), total, completed, []), len(contents.files), contents.path_chars
+                )
+        elif live or (task.result and task.result.file_count > 1):
+            status["files"] = LazyList(partial(_files, task, total, completed, live))
+        else:  # most downloads have one file, and a plain list is encoded faster
+            status["files"] = list(_files(task, total, completed, live))
     if task.result and (not wanted or "bitfield" in wanted):
         status["bitfield"] = _full_bitfield(piece_count)
     elif pieces:
@@ -275,12 +281,6 @@ def _arrived(task: Task, downloaded: int, length: int) -> int:
     """Return the completed bytes of a file or task. One is missing until the files are published and delivered, because Sonarr
     and others take an active download with all its bytes for a complete one that seeds."""
     return downloaded if task.state is TaskState.COMPLETED or not length else min(downloaded, length - 1)
-
-
-def _info_hash(task: Task) -> str:
-    if torrent := task.torrent:
-        return torrent.info_hash
-    return info_hash_of(task.spec.urls[0]) if _is_magnet(task) else ""
 
 
 def _piece_length(info_hash: str, torrent: Torrent | None, live: LiveResource | None) -> int:
@@ -335,8 +335,8 @@ def _files(task: Task, total: int, completed: int, live: LiveResource | None) ->
 def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
     if _is_magnet(task) and not (task.metadata or task.files_in()):
-        return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), _info_hash(task))
-    if task.state is TaskState.FAILED and task.failures and task.failures[-1].message.startswith(NAME_TAKEN):
+        return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), task.info_hash)
+    if task.failures and task.state is TaskState.FAILED and task.failures[-1].message.startswith(NAME_TAKEN):
         return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))
     is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
     return _path_of(task, name_of(task)) if is_named else ""
@@ -365,7 +365,7 @@ def uris_of(task: Task) -> list[Struct]:
     """Return the answer of `getUris`. Passwords are redacted."""
     if task.metadata or _is_magnet(task):
         return []
-    status = "used" if is_active(task) or (task.state in FINAL and task.attempt) else "waiting"
+    status = "used" if task.attempt and (task.state in FINAL or is_active(task)) else "waiting"
     urls = task.spec.document.mirrors if task.spec.document else shown_urls(task)
     return [{"status": status, "uri": url} for url in urls]
 

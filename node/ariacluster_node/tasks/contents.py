@@ -64,6 +64,8 @@ class Contents(NamedTuple):
 
 def has_more_files(task: Task) -> bool:
     """Return whether `TaskContents` knows more about the task's files than its result."""
+    if not (task.result or task.spec.document or task.linked_document):
+        return False
     return task.torrent is not None or _is_cut_off(task) or _offers_files(task)
 
 

@@ -512,8 +512,10 @@ def _expected(command: TaskCommand, row: Task, at: int) -> dict[str, Any]:
             rest = {"not_before": 0, "updated_at": at, "reason": message("released.completed", n=command.attempt)}
             files = {"node": command.node, "result": command.result, **NO_DATA}
             return {"state": TaskState.COMPLETED, **files, **rest}
-        case Pause() | Resume() | StopSeeding() if row.seeding:
-            seeding = {Pause: Seeding.PAUSED, Resume: Seeding.ACTIVE, StopSeeding: Seeding.NONE}[type(command)]
+        case StopSeeding():
+            return {"seeding": Seeding.NONE, "reason": command.reason or row.reason, "updated_at": at}
+        case Pause() | Resume() if row.seeding:
+            seeding = {Pause: Seeding.PAUSED, Resume: Seeding.ACTIVE}[type(command)]
             return {"seeding": seeding, "updated_at": at}
         case Pause():
             return {"state": TaskState.PAUSED, "reason": "", "not_before": 0, "updated_at": at}
