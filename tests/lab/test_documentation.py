@@ -1,6 +1,7 @@
 """Run the commands of the README and the docs as they are written: in terminals, on hosts with empty home folders."""
 
 import asyncio
+import base64
 import contextlib
 import hashlib
 import re
@@ -74,6 +75,7 @@ TASK_STATES = {
     r"task (retry|relink|trust)": "failed",
     r"task keep": "page",
     r"task resume": "paused",
+    r"task stop-seeding": "seeding",
 }
 """The state in which a command needs the example task, if it is not `downloading`. `page`: failed with an error page."""
 
@@ -132,15 +134,28 @@ class Home:
         host, gid = self.workstation, "1f2e3d4c" + secrets.token_hex(4)
         for task in await host.get("/tasks"):
             await host.call("DELETE", f"/tasks/{task['id']}")
-        options = {"gid": gid, "pause": "true", "max-download-limit": "0" if state == "completed" else "1K"}
+        options = {
+            "gid": gid,
+            "pause": "true",
+            "max-download-limit": "0" if state in ("completed", "seeding") else "1K",
+        }
         url = f"https://example.org/old-debian-{state}-{gid}.bin"
-        await host.post("/jsonrpc", {"id": 1, "method": "aria2.addUri", "params": [[url], options]})
+        call = {"id": 1, "method": "aria2.addUri", "params": [[url], options]}
+        if state == "seeding":
+            torrent = base64.b64encode(
+                make_torrent(self.lab.folder / "content", "https://example.org/failed").data
+            ).decode()
+            call |= {"method": "aria2.addTorrent", "params": [torrent, [url], options | {"seed-ratio": "0"}]}
+        await host.post("/jsonrpc", call)
         await host.request("PATCH", f"/tasks/{gid}", {"prefer_tags": {"desk": "yes"}})
         if state != "paused":
             await host.post(f"/tasks/{gid}/resume")
 
         async def has_state() -> bool:
-            return bool((await host.get(f"/tasks/{gid}"))["status"] == state.replace("page", "failed"))
+            return bool(
+                (await host.get(f"/tasks/{gid}"))["status"]
+                == {"page": "failed", "seeding": "completed"}.get(state, state)
+            )
 
         await self.lab.until(has_state, f"the example task is {state}", within=30)
 

@@ -16,7 +16,7 @@ from ariacluster_ui.components import AppFrame, NodeCards, PageHeader, TaskList
 from ariacluster_ui.dialog import Dialog
 from ariacluster_ui.i18n import TEXTS
 from ariacluster_ui.pages import task_list
-from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, matching_filter
+from ariacluster_ui.presenters.allowed_actions import ACTIONS, ALLOWED_ACTIONS, allowed_actions, matching_filter
 from ariacluster_ui.presenters.tasks import LIST_TABS, PAGE_SIZE, STATUS_ICONS, changed_rows, list_query, list_row
 from tests.support.fakes.busy_site import BusySite, busy_site
 from tests.support.processes import until
@@ -51,7 +51,11 @@ class TestActions:
     def test_bulk_actions_are_those_of_the_api(self) -> None:
         assert {name for name, action in ACTIONS.items() if action.bulk} == set(TASK_BULK_ACTIONS)
         by_status = {name for allowed in ALLOWED_ACTIONS.values() for name in allowed}
-        assert by_status == ACTIONS.keys() - {"keep", "trust", "cancel_copies"}
+        assert by_status == ACTIONS.keys() - {"keep", "trust", "cancel_copies", "resume_seeding", "stop_seeding"}
+
+    def test_seeding_adds_its_actions(self) -> None:
+        active, paused = (allowed_actions(task(1, status="completed", seeding=one)) for one in ("active", "paused"))
+        assert (active[0], paused[:2]) == ("stop_seeding", ["resume_seeding", "stop_seeding"])
         assert {action.next_status for action in ACTIONS.values()} - STATES == {""}
 
     @pytest.mark.parametrize("name", ACTIONS)
