@@ -110,6 +110,10 @@ class Site:
     async def down(self, names: str) -> None:
         await asyncio.gather(*(self.nodes.pop(name).stop() for name in names))
 
+    async def leaderless(self) -> None:
+        """Wait until all nodes have noticed that the leader is gone. An earlier proposal has an unknown outcome."""
+        await until(lambda: all(node.status().leader is None for node in self.nodes.values()))
+
     async def promote(self, name: str) -> None:
         """Promote a learner, retrying until the leader accepts."""
         await self._with_retries(lambda: self.nodes[self.leader()].add_voter(name, timeout=2.0))
@@ -442,6 +446,7 @@ async def test_learners_apply_and_propose_but_do_not_vote(site: Site) -> None:
         await site.up(learner, "a")
     await site.same(b"one", b"two")
     await site.down("a")
+    await site.leaderless()
     with pytest.raises(NoLeader):
         await site.nodes["b"].propose(b"lost", timeout=2.0)
     assert not any(site.nodes[learner].status().has_quorum for learner in "bc")
@@ -507,6 +512,7 @@ async def test_demoted_voter_continues_as_a_learner(site: Site) -> None:
     await site.same(b"still here")
     await site.nodes[leader].remove_voter(gone, timeout=WITHIN_S)  # idempotent
     await site.down(left)
+    await site.leaderless()
     with pytest.raises(NoLeader):
         await site.nodes[gone].propose(b"lost", timeout=2.0)
     await site.back(left)
