@@ -5,7 +5,7 @@ import os
 import resource
 import stat
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -172,8 +172,9 @@ def accepts_file(folder: Path, name: str, size: int = 0) -> bool:
     return not 0 <= resource.getrlimit(resource.RLIMIT_FSIZE)[0] < size
 
 
-def remove(path: Path) -> None:
-    """Remove a file, a symlink or a folder of any depth, if it exists. Raises `OSError`."""
+def remove(path: Path, unlink: Callable[[str], None] | None = None) -> None:
+    """Remove a file, a symlink or a folder of any depth, if it exists. `unlink` removes each file of a folder.
+    Raises `OSError`."""
     if not path.is_dir() or path.is_symlink():
         path.unlink(missing_ok=True)
         return
@@ -183,7 +184,7 @@ def remove(path: Path) -> None:
             if entry.is_dir(follow_symlinks=False):
                 folders.append(entry.path)
             else:
-                os.unlink(entry.path)
+                (unlink or os.unlink)(entry.path)
     for folder in reversed(folders):
         os.rmdir(folder)
 

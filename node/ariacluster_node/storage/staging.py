@@ -244,9 +244,9 @@ class LocalDownloadStorage:
         if receipt and receipt.moves:
             with suppress(OSError):  # the files count as missing either way
                 self._publisher.abandon(receipt)
-        with self.files.unlinking(receipt.id) if receipt else nullcontext():
+        with self.files.unlinking(receipt.id) if receipt else nullcontext() as unlink:
             for staging in reversed(self._folder.stagings()):
-                remove(staging / task_id)
+                remove(staging / task_id, unlink)
 
 
 def _remove_if_empty(folder: Path, data: Path) -> bool:

@@ -197,7 +197,7 @@ class StoredFiles:
         return Findings(await _read(self._manifests.files_of, manifest_id) if was_read else files, faults, [])
 
     async def check_in_the_way(self, dir: str, names: Sequence[str]) -> None:
-        """Check the files that others with these names in `dir` would overwrite. The publisher goes by their fingerprints,
+        """Check the files that others with these names in `dir` would overwrite. The publisher relies on their fingerprints,
         which a hard link or `chmod` has changed, and which prove nothing on FAT."""
 
         def find_unsure() -> list[tuple[str, int]]:
@@ -377,15 +377,23 @@ class StoredFiles:
         return replace(entry, digests=entry.digests + more)
 
     @contextmanager
-    def unlinking(self, manifest_id: str) -> Iterator[None]:
-        """Keep the fingerprints valid while other hard links to the files are removed, which changes their ctime. Blocking."""
+    def unlinking(self, manifest_id: str) -> Iterator[Callable[[str], None]]:
+        """Yield an `unlink` for staged files. Removing a hard link to a published file changes its ctime, so this renews
+        that file's fingerprint. It does so at once, because a renewal hides any edit since the last look. Blocking."""
+
+        def unlink(path: str) -> None:
+            before = os.lstat(path)
+            os.unlink(path)
+            if linked := by_fingerprint.get(fingerprint_of(before)):
+                number, entry = linked
+                with suppress(OSError):
+                    after = os.lstat(self._root / entry.path)
+                    if os.path.samestat(before, after) and is_unchanged(after, entry.size, entry.modified):
+                        self._manifests.note(manifest_id, number, entry, fingerprint=fingerprint_of(after))
+
         with self._manifests.current():  # no other check may see the new fingerprints before they are noted
-            files, faults, unsure = self._look(manifest_id)
-            yield
-            for number in files.keys() - faults.keys() - set(unsure):
-                with suppress(AriaClusterError), closing(self.open_now(manifest_id, number)) as file:
-                    if file.matches_mtime:
-                        self._manifests.note(manifest_id, number, file.entry, fingerprint=file.fingerprint)
+            by_fingerprint = {one.fingerprint: (n, one) for n, one in self._manifests.files_of(manifest_id).items()}
+            yield unlink
             with suppress(OSError):  # other nodes of this folder may need them, too
                 self._manifests.save_digests(manifest_id)
 

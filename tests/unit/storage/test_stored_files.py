@@ -267,3 +267,27 @@ async def test_unfinished_files_of_a_former_member_are_deleted_with_their_task(
         write(node, {f"copies/{A}/1": b"1", f"{A}/data/film": b"1", f"copies/{B}/1": b"1"})
     await folders.files.discard_abandoned({member.name}, {A})
     assert [len(list(node.rglob(A))) for node in (former, member)] == [0, 2] and (former / "copies" / B).exists()
+
+
+@pytest.mark.parametrize("seeding", [False, True])
+async def test_file_edited_while_its_staging_folder_is_removed_stays(
+    folders: LocalDownloadStorage, root: Path, monkeypatch: pytest.MonkeyPatch, seeding: bool
+) -> None:
+    data = await folders.open(A, discard_existing=True)
+    write(data, {"edited": LARGE, "intact": LARGE})
+    request = PublishRequest(A, 1, "", seeding=seeding)
+    await folders.sync(request)
+    [receipt] = await folders.publish_all([request])
+    assert isinstance(receipt, Receipt)
+    rmdir = os.rmdir
+
+    def rmdir_and_edit(path: str) -> None:
+        rmdir(path)
+        if Path(path) == data.parent:
+            edit(root / "edited", b"x")
+
+    monkeypatch.setattr(os, "rmdir", rmdir_and_edit)
+    assert await folders.discard_all([A]) == [None]
+    await folders.files.check(receipt.result.manifest)
+    assert await folders.files.delete(receipt.result.manifest) == ["edited"]
+    assert not (root / "intact").exists()
