@@ -9,7 +9,7 @@ FILE_EXISTS, NAME_TAKEN = 13, "storage.name_taken"
 
 
 class Naming(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """How files get their names in one download folder.
+    """The rules for naming files in one download folder.
 
     `overwrites`: they replace intact files that other tasks have published. `renames`: any other name that is taken gets a
     number, instead of being an error. `merges`: they go into existing folders if each of them can have its name there.

@@ -151,7 +151,7 @@ HERE = "here"
 
 
 class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """How an aria2 client has spelled a task's paths; only for answers. `root`: its name for the download folder. `dir` and
+    """A task's paths as an aria2 client has spelled them; only for answers. `root`: its name for the download folder. `dir` and
     `out`: its options, empty if they are not set or outdated. `folder`: where `dir` is, relative to the download folder."""
 
     root: str
@@ -184,7 +184,7 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     deliver_to: str | None = None
     copies: Copies | None = None
     from_rpc: bool = False
-    """Whether an aria2 client has added the task."""
+    """True if an aria2 client has added the task."""
     client_paths: ClientPaths | None = None
 
 
@@ -297,7 +297,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
 
 class Seeding(IntEnum):
-    """Whether the node that has downloaded a torrent still uploads it."""
+    """The state of a torrent's upload on the node that has downloaded it."""
 
     NONE = 0
     ACTIVE = 1
@@ -421,7 +421,7 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def is_dry_run(self) -> bool:
-        """Whether it has completed without any file, because of `dry-run` or `bt-metadata-only`."""
+        """True if it has completed without any file, because of `dry-run` or `bt-metadata-only`."""
         return self.result is not None and not self.result.file_count
 
     @property

@@ -71,7 +71,7 @@ MAX_KEYS, MAX_KEY_CHARS = 100, 32
 """aria2 has fewer and shorter keys. Lists are cached by their keys."""
 
 _IS_ADMIN = ContextVar("is_admin", default=False)
-"""Whether the sender of the current call may change the global options."""
+"""True if the sender of the current call may change the global options."""
 
 
 class Parameter(NamedTuple):

@@ -24,7 +24,7 @@ HEADROOM = 1.25
 
 
 class Use(NamedTuple):
-    """How much a node transfers, and its share of the limit so far (bytes/s)."""
+    """The speed of a node, and its share of the limit so far (bytes/s)."""
 
     speed: int
     share: int
