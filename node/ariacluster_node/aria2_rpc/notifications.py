@@ -147,12 +147,12 @@ def _events(changes: Iterable[Change]) -> Iterator[tuple[str, str]]:
 def _events_between(old: ClusterState, new: ClusterState) -> Iterator[tuple[str, str]]:
     """Yield the events between two versions of the state: a node that was offline gets the whole state at once. Uses only the
     indexes of `old`, because its tasks are being deleted."""
-    active_before = {task_id for state in RUNNING for task_id in old.by_state[state].values()}
-    ended = {task_id for state in FINAL for task_id in old.by_state[state].values()}
-    running = (task_id for state in RUNNING for task_id in new.by_state[state].values())
-    newly_ended = (task_id for state in FINAL for task_id in new.by_state[state].values() if task_id not in ended)
-    for task_id in dict.fromkeys((*active_before, *old.seeding, *running, *newly_ended, *new.followed - old.followed)):
+    active = {task_id for state in RUNNING for task_id in old.by_state[state].values()}.union(*old.seeders.values())
+    ended = {task_id: state for state in FINAL for task_id in old.by_state[state].values()}
+    changed = (
+        one for state in (*RUNNING, *FINAL) for one in new.by_state[state].values() if ended.get(one) is not state
+    )
+    for task_id in dict.fromkeys((*active, *old.seeding, *changed, *new.followed - old.followed)):
         gid = paired_gid(task_id) if task_id in old.followed else task_id
-        status = "active" if task_id in active_before or task_id in old.seeding else "waiting"
-        state = TaskState.COMPLETED if task_id in ended and task_id in old.seeding else None
-        yield from events_of(Known(gid, status, state), new.tasks.get(task_id))
+        known = Known(gid, "active" if task_id in active else "waiting", ended.get(task_id))
+        yield from events_of(known, new.tasks.get(task_id))
