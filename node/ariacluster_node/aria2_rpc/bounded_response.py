@@ -161,7 +161,7 @@ class Response:
 
     def _items_of(self, items: LazyList) -> Iterable[Struct]:
         if summary := items.summary:
-            size = summary.length * max(MIN_ITEM_BYTES, len(self._syntax.encode(summary.item))) + summary.chars
+            size = summary.length * max(MIN_ITEM_BYTES, len(self._syntax.encode(summary.item))) + summary.size
             if len(self.body) + self._reserved + size > MAX_DETAILED_BYTES:
                 return [summary.item]
         return items

@@ -23,7 +23,7 @@ from ariacluster.domain.url_parser import fields, split
 from ariacluster.protocol.resources import LiveResource, LiveServer
 from ariacluster_node.api.services import Services
 from ariacluster_node.aria2_rpc.client_paths import client_dir, client_path
-from ariacluster_node.aria2_rpc.errors import TOO_LARGE, RpcError, error_fields
+from ariacluster_node.aria2_rpc.errors import error_fields
 from ariacluster_node.aria2_rpc.gids import gid_of, paired_gid
 from ariacluster_node.aria2_rpc.options import shown_urls
 from ariacluster_node.aria2_rpc.task_lists import STOPPED, WAITING, TaskLists, aria2_status, is_active
@@ -74,11 +74,11 @@ _NO_PROGRESS = Progress(attempt=0)
 
 
 class Summary(NamedTuple):
-    """An `item` that stands for a list of `length` similar ones, which have `chars` more characters together."""
+    """An `item` that stands for a list of `length` similar ones, which have `size` more bytes together."""
 
     item: Struct
     length: int
-    chars: int
+    size: int
 
 
 class LazyList:
@@ -172,14 +172,14 @@ class StatusReader:
         return self._live.get(gid_of(task)) if task.result is None or task.seeding else None
 
     async def _contents_of(self, tasks: Iterable[Task]) -> dict[str, Contents]:
-        """Return the contents of these tasks by id, as far as they can be read soon."""
+        """Return the contents of these tasks by id, as far as they can be read soon and stay cached until the next poll."""
         found: dict[str, Contents] = {}
-        deadline, room = asyncio.get_running_loop().time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES
+        deadline, room = asyncio.get_running_loop().time() + FETCH_TIMEOUT_S, MAX_CACHED_BYTES // 2
         for task in filter(has_more_files, tasks):
             if contents := await self._contents.read(task, deadline):
                 found[task.id] = contents
                 if (room := room - contents.memory_bytes) < 0:
-                    raise RpcError(TOO_LARGE)
+                    break
         return found
 
 
@@ -240,7 +240,7 @@ def status_of(
             status["files"] = files = LazyList(partial(_content_files, task, contents, pieces))
             if torrent and len(contents.files) > 1:
                 files.summary = Summary(
-                    _file(1, _path(task), total, completed, []), len(contents.files), contents.path_chars
+                    _file(1, _path(task), total, completed, []), len(contents.files), contents.path_bytes
                 )
         elif live or (task.result and task.result.file_count > 1):
             status["files"] = LazyList(partial(_files, task, total, completed, live))
@@ -306,7 +306,7 @@ def _bittorrent(task: Task, torrent: Torrent | None) -> Struct:
     described["mode"] = "single" if torrent.single else "multi"
     if torrent.comment:
         described["comment"] = torrent.comment
-    if torrent.created:
+    if 0 < torrent.created < 2**31:  # XML-RPC has no larger numbers, and some programs write milliseconds
         described["creationDate"] = torrent.created
     return described
 

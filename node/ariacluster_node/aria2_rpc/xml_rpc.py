@@ -4,6 +4,7 @@ The XML is untrusted: document types, and with them entities, are refused, and n
 """
 
 import base64
+import re
 import xmlrpc.client
 from typing import Any
 from xml.parsers import expat
@@ -22,11 +23,18 @@ AROUND_RESULT = Delimiters(
     b"</param>\n</params>\n</methodResponse>\n",
 )
 
+_NOT_XML = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+"""Characters that can't even be escaped (XML 1.0, section 2.2). One in a torrent's comment would break a whole list."""
+
+
+def _to_bytes(xml: str) -> bytes:
+    return _NOT_XML.sub("\ufffd", xml).encode()
+
 
 def _encode(value: Any) -> bytes:
     """Return the element `value`. The library encodes only whole lists of parameters."""
     text = xmlrpc.client.Marshaller().dumps([value])
-    return text.removeprefix("<params>\n<param>\n").removesuffix("</param>\n</params>\n").encode()
+    return _to_bytes(text.removeprefix("<params>\n<param>\n").removesuffix("</param>\n</params>\n"))
 
 
 SYNTAX = Syntax(
@@ -50,7 +58,7 @@ async def answer(response: Response, call: Call) -> None:
         await response.add_result(call, AROUND_RESULT)
     except RpcError as error:
         fault = xmlrpc.client.Fault(error.code, error.message)
-        response.body += xmlrpc.client.dumps(fault, methodresponse=True).encode()
+        response.body += _to_bytes(xmlrpc.client.dumps(fault, methodresponse=True))
 
 
 def parse_call(body: bytes) -> Call:

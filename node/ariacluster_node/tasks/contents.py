@@ -1,6 +1,7 @@
 """All files of a task, in every state. The replicated state has only the first ones, and none before the download has ended."""
 
 import asyncio
+import html
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -26,6 +27,9 @@ MAX_CACHED_BYTES = 100_000_000
 MAX_PATHS_CHARS = 20_000_000
 """Limit for all paths of a task. More fit into no response, and would push the other tasks out of the cache."""
 
+MAX_TRACKERS_BYTES = 150_000
+"""Memory for the trackers that are shown of a torrent: about 500. It may have more than fit into a response."""
+
 _ITEM_BYTES = 250
 """Memory of a file or tracker besides its text."""
 
@@ -46,7 +50,8 @@ class Contents(NamedTuple):
     files: Sequence[ContentFile]
     torrent: Torrent | None = None
     memory_bytes: int = 0
-    path_chars: int = 0
+    path_bytes: int = 0
+    """Size of all paths in a response, at most."""
 
     def completed(self, task: Task, pieces: str) -> Iterator[int]:
         """Yield the downloaded bytes of each file. `pieces`: aria2's bitfield in hex."""
@@ -135,7 +140,15 @@ def _from_torrent(task: Task, data: bytes) -> Contents:
         ContentFile(folder + named[number - 1].name, file.length, number in selected and not file.padding, file.padding)
         for number, file in enumerate(torrent.files, 1)
     ]
-    return Contents(files, torrent._replace(files=(), web_seeds=(), size=sum(file.length for file in files)))
+    size, trackers = sum(file.length for file in files), tuple(_first_trackers(torrent))
+    return Contents(files, torrent._replace(files=(), web_seeds=(), peers=None, trackers=trackers, size=size))
+
+
+def _first_trackers(torrent: Torrent) -> Iterator[tuple[str, ...]]:
+    totals = accumulate(_ITEM_BYTES + len(url) for tier in torrent.trackers for url in tier)
+    for tier in torrent.trackers:
+        if shown := tuple(url for url in tier if next(totals) <= MAX_TRACKERS_BYTES):
+            yield shown
 
 
 def _from_metalink(task: Task, data: bytes) -> Contents:
@@ -181,10 +194,11 @@ def _as_published(task: Task, wanted: Contents, published: Sequence[FileEntry]) 
         files = [file._replace(path=moved(file.path)) for file in files]
     elif published:
         files = [ContentFile(file.path, file.length) for file in published]
-    if (path_chars := sum(len(file.path) for file in files)) > MAX_PATHS_CHARS:
+    if sum(len(file.path) for file in files) > MAX_PATHS_CHARS:
         files = ()
     trackers = (url for tier in wanted.torrent.trackers for url in tier) if wanted.torrent else ()
     texts = (*(file.path for file in files), *trackers)
+    path_bytes = sum(len(html.escape(file.path).encode()) for file in files)
     return Contents(
-        files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES, path_chars
+        files, wanted.torrent, sum(_ITEM_BYTES + len(text) for text in texts) + 10 * _ITEM_BYTES, path_bytes
     )

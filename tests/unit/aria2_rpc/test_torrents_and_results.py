@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import xmlrpc.client
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -241,3 +242,28 @@ async def test_huge_torrent_is_listed_as_its_folder(
     await follow(site, dict.fromkeys(NAMES, 1))
     [status] = await rpc.call("tellActive")
     assert [(file["path"], file["length"]) for file in status["files"]] == [("/downloads/Pack", "130")]
+
+
+async def upload(rpc: RpcClient, name: str, fields: dict[str, Any]) -> None:
+    files: Any = [{"length": 1, "path": [path]} for path in "ab"]
+    data = bencode({"info": {"name": name, "piece length": 4, "pieces": b"x" * 20, "files": files}, **fields})
+    await rpc.call("addTorrent", base64.b64encode(data).decode())
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"creation date": 1_700_000_000_000}, {"comment": "a\x01\uffff"}, {"announce": "udp://a/" + "<" * 200_000}],
+)
+async def test_odd_torrent_leaves_the_xml_list_readable(rpc: RpcClient, fields: dict[str, Any]) -> None:
+    await upload(rpc, "Pack", fields)
+    async with rpc.session.post(f"{rpc.url}/rpc", data=xmlrpc.client.dumps((0, 9), "aria2.tellWaiting")) as response:
+        listed: Any = xmlrpc.client.loads(await response.text())[0][0]
+    assert [status["bittorrent"]["announceList"] for status in listed] == [[]]
+
+
+async def test_torrents_beyond_the_cache_are_listed_as_folders(rpc: RpcClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ariacluster_node.aria2_rpc.tell_status.MAX_CACHED_BYTES", 1)
+    for name in "AB":
+        await upload(rpc, name, {})
+    paths = [file["path"] for status in await rpc.call("tellWaiting", 0, 9) for file in status["files"]]
+    assert paths == ["/downloads/A/a", "/downloads/A/b", "/downloads/B"]
