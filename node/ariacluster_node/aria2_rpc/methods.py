@@ -80,9 +80,11 @@ class Parameter(NamedTuple):
     type: type[Any]
     required: bool = True
     minimum: int | None = None
+    is_gid: bool = False
 
 
-GID = KEYWORD = DOCUMENT = Parameter(str)
+GID = Parameter(str, is_gid=True)
+KEYWORD = DOCUMENT = Parameter(str)
 URIS, STRUCT, NUMBER = Parameter(list), Parameter(dict), Parameter(int)
 COUNT, FILE_NUMBER = Parameter(int, minimum=0), Parameter(int, minimum=1)
 KEYS = MORE_URIS = Parameter(list, required=False)

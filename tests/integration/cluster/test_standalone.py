@@ -78,6 +78,10 @@ async def test_node_without_leader_downloads_and_hands_over_with_the_bytes(tmp_p
         made = torrent.make_torrent(tmp_path / "seeded", server.url("/announce"))
         status, uploaded = await alone.post("/tasks", {"torrent": base64.b64encode(made.data).decode(), "paused": True})
         assert status == 202, uploaded
+        (tmp_path / "other").write_bytes(b"other")
+        encoded = base64.b64encode(torrent.make_torrent(tmp_path / "other", server.url("/announce")).data).decode()
+        gid = (await rpc(alone, "addTorrent", encoded, [], {"pause": "true"}))["result"]
+        assert (await rpc(alone, "remove", gid))["result"] == gid
 
         server.throttle(f"/bytes/{SIZE}/before", 10**9)
         await shown(alone, before, "completed")
