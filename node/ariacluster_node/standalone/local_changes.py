@@ -76,6 +76,7 @@ class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
 
     `base`: the task before the first change, or as it was submitted. `has_run_control`: there was a `RunControl` since.
     `login_digest`: that of this node's lock at the first change; empty if it had none.
+    `dismissed`: the manifest of its result, if an aria2 client has only cleared it from its list.
     """
 
     task: Task | None
@@ -83,6 +84,7 @@ class LocalChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     with_data: bool = False
     has_run_control: bool = False
     login_digest: bytes = b""
+    dismissed: str = ""
 
 
 class LocalTable:
@@ -132,8 +134,9 @@ class LocalTable:
         # This node has checked the credential, and its lock may be newer than that of the state.
         applied = apply(state, replace(proposal, commands=commands, credential=None))
         state.history = history
+        dismissed = {command.task for command in commands if isinstance(command, Dismiss)}
         for change in applied.changes:
-            self._record(change)
+            self._record(change, dismissed)
         for command, outcome in zip(commands, applied.outcomes, strict=True):
             if outcome is None and isinstance(command, RunControl) and command.task in self.changes:
                 self.changes[command.task] = replace(self.changes[command.task], has_run_control=True)
@@ -157,13 +160,15 @@ class LocalTable:
         others = list(islice(self.state.duplicates_of(command.spec, newest_first=True), MAX_SOURCES))
         return replace(command, reject_duplicate=False) if others and not any(map(self.is_own, others)) else command
 
-    def _record(self, change: Change) -> None:
+    def _record(self, change: Change, dismissed: set[str]) -> None:
         before, after = change
         task = after or before
         assert task is not None
         known = self.changes.get(task.id) or LocalChange(
             task=None, base=before or task, login_digest=_login_digest(self.state)
         )
+        if after is None and task.result and task.id in dismissed:
+            known = replace(known, dismissed=task.result.manifest)
         self._changed.add(task.id)
         self.changes[task.id] = replace(known, task=after, with_data=self.state.removed_ids.get(task.id, False))
         if before is not None and before.state is TaskState.PENDING:
@@ -190,14 +195,16 @@ def _overlay(state: ClusterState, task_id: str, change: LocalChange) -> None:
 
 
 def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me: str) -> Iterator[Command]:
-    """Yield one command for each change of the node `me` that the cluster lacks. If an `ImportTask` is refused as a
+    """Yield the commands for each change of the node `me` that the cluster lacks. If an `ImportTask` is refused as a
     conflict, the task has changed once more: ask again."""
     for change in changes:
         base, own, known = change.base, change.task, cluster.tasks.get(change.base.id)
         had_other_lock = cluster.lock and change.login_digest != _login_digest(cluster)
         if had_other_lock and known is not None and known.created_at != base.created_at:
             continue  # a stranger may have chosen the id, to replace or delete a task that this node has never seen
-        if own is None and known is not None:
+        if change.dismissed and known and known.result and known.result.manifest == change.dismissed:
+            yield from (StopSeeding(base.id), Dismiss(base.id))  # it may have got copies or share links meanwhile
+        elif own is None and known is not None:
             yield Remove(base.id, change.with_data)
         elif own is None:
             # The cluster must know the id anyway: a submit that had timed out may still arrive, and files may be left.
@@ -219,6 +226,8 @@ def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> T
         task = _with_torrent(state.tasks[own.id], own)  # again, because it may have this link only now
     if own.result and own.result == task.result:
         task = _with_seeding(change, own, task)
+        if own.hidden and task.state is own.state and not task.seeding:
+            task = replace(task, hidden=True)
     if (result := _new_result(change)) is None:
         return task
     if result == task.result:

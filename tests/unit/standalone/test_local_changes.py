@@ -248,3 +248,9 @@ def test_torrent_of_another_node_is_no_duplicate() -> None:
 
 def test_every_local_command_reaches_the_local_table() -> None:
     assert set(get_args(local_changes._LOCAL)) <= set(get_args(replica._ABOUT_TASKS))
+
+
+@pytest.mark.parametrize("before", [[], [edit(copies=2)]], ids=["removed here", "hidden here"])
+def test_cleared_result_stays_hidden_and_keeps_its_new_share_link(before: list[Step]) -> None:
+    task, _ = combined(common=[complete("m"), *before], here=[c.Dismiss(T)], there=[c.RecordShare(T, 5000)])
+    assert (task.hidden, task.shared_until) == (True, 5000)
