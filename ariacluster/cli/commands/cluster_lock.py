@@ -92,7 +92,8 @@ def _plan_lines(plan: LockPlanResource) -> list[str]:
     lines = [
         "The lock is renewed: all logins, invitations and share links end."
         if plan.locked
-        else "Existing share links end. Default download options that aria2 clients have set, such as the folder, are reset."
+        else "Existing share links end. "
+        "Default download options that aria2 clients have set, such as a proxy or the folder, are reset."
     ]
     if plan.tokens:
         lines.append(f"These tokens end: {', '.join(plan.tokens)}.")
