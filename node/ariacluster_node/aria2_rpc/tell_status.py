@@ -238,7 +238,7 @@ def status_of(
     if not wanted or "files" in wanted:
         if contents and contents.files:
             status["files"] = files = LazyList(partial(_content_files, task, contents, pieces))
-            if torrent and len(contents.files) > 1:
+            if len(contents.files) > 1:
                 files.summary = Summary(
                     _file(1, _path(task), total, completed, []), len(contents.files), contents.path_bytes
                 )
@@ -324,7 +324,7 @@ def _files(task: Task, total: int, completed: int, live: LiveResource | None) ->
     if task.result and len(task.result.files) == task.result.file_count:
         files = [(file.path, file.length, file.length) for file in task.files_in()]
     elif live and not (task.result or task.torrent):
-        files = [(file.path, file.length, file.completed) for file in live.files]
+        files = [(file.path, file.length, file.completed) for file in live.files if _is_below(file.path)]
     for number, (path, length, done) in enumerate(files, 1):
         uris = uris_of(task) if number == 1 else []
         yield _file(number, client_path(task, path), length, _arrived(task, done, length), uris)
@@ -343,7 +343,15 @@ def _path(task: Task) -> str:
 
 
 def _path_of(task: Task, name: str) -> str:
+    if not _is_below(name):
+        return ""
     return client_path(task, f"{task.spec.dir}/{name}" if task.spec.dir else name)
+
+
+def _is_below(path: str) -> bool:
+    """Return whether a relative path names something inside its folder, because clients delete the path of a download that
+    they remove. A file has no name until its server answers, and the name in a link can be anything."""
+    return {"", ".", ".."}.isdisjoint(path.split("/"))
 
 
 def _is_magnet(task: Task) -> bool:

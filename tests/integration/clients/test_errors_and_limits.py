@@ -1,6 +1,7 @@
 """Failing links, overall limits and the progress of stopped downloads, on which all programs rely."""
 
 import asyncio
+import socket
 
 import pytest
 
@@ -98,3 +99,12 @@ async def test_progress_stays_in_every_state(server: Server, setup: nodes.Cluste
     await watch("active", paused)
     await server.call("remove", gid)
     await watch("removed", paused)
+
+
+@pytest.mark.parametrize("name", ["file", "..%2F.."])
+async def test_download_without_an_answer_has_no_folder_as_its_path(server: Server, name: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}/{name}"
+        gid = await server.call("addUri", [url], {"dir": str(server.folder)})
+        status = await server.status_when(gid, lambda found: found["status"] == "active")
+    assert status["files"][0]["path"] in ("", f"{server.folder}/{name}")

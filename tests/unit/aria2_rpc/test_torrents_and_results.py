@@ -203,11 +203,15 @@ async def test_metalink_file_shows_its_mirrors_without_secrets(rpc: RpcClient) -
     assert (await rpc.call("getFiles", first))[0]["uris"] == [{"status": "waiting", "uri": "http://a/z"}]
 
 
-async def test_paused_link_to_a_metalink_offers_its_files(site: FakeSite, rpc: RpcClient) -> None:
+async def test_paused_link_to_a_metalink_offers_its_files(
+    site: FakeSite, rpc: RpcClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await rpc.call("addUri", ["http://a/x.meta4"], {"gid": T, "pause-metadata": "true"})
     document = await site.nodes["m"].documents.add("metalink", METALINK, {})
     await site.commit(c.Assign(T, 1, NODE, ""), c.RecordDocument(T, 1, document, FileEntry("x.meta4", 9)))
     assert [file["path"] for file in await rpc.call("getFiles", T)] == ["/downloads/z", "/downloads/a"]
+    monkeypatch.setattr("ariacluster_node.aria2_rpc.bounded_response.MAX_DETAILED_BYTES", 1)
+    assert [len(status["files"]) for status in await rpc.call("tellWaiting", 0, 9)] == [1]
 
 
 async def test_folder_in_out_does_not_apply_to_a_linked_torrent(site: FakeSite, rpc: RpcClient) -> None:
