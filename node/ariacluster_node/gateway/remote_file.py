@@ -22,6 +22,7 @@ from ariacluster.domain.task import FailureKind, name_of_url
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import has_token, split
 from ariacluster.messages import message
+from ariacluster.units import format_size
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError, Redirected, UnconfirmedMirror
 from ariacluster_node.gateway.response_headers import encoding_of, media_type_of
@@ -42,6 +43,10 @@ from ariacluster_node.state import retry
 
 MIN_RECORDED_BYTES = 256 * 1024
 """A smaller download starts over after an interruption. Recording its version would take longer than its transfer."""
+
+MAX_SIZE = 4 * 2**40
+"""Bytes. aria2 answers no call while it prepares a file, for about 2 s per TiB. After 10 s, the node would restart it with
+all its downloads."""
 
 NEXT_DATE_AFTER_S = 1.1
 """HTTP dates count seconds."""
@@ -414,6 +419,9 @@ class RemoteFile:
 
     async def _verify(self, mirror: Mirror, seen: Version, ask_again: ReadVersion) -> Version:
         """Return the version to remember for the mirror. Raises `GatewayError` if the response may have another one."""
+        if seen.size > MAX_SIZE:
+            reason = message("failure.too_large", most=format_size(MAX_SIZE))
+            raise GatewayError(retry.BAD_RESPONSE, reason, kind=FailureKind.LINK)
         if not (self._spec.has_checksum or self._knows_all_bytes()):
             raise self._changed(mirror)
         if not self._versions:

@@ -1,4 +1,4 @@
-"""Readers that hardly read cost the download and other readers nothing."""
+"""Readers that hardly read, and files that are too large, delay nothing else."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from ariacluster_node.gateway.download import GatewayDownload
+from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.remote_file import ByteRange, FileSpec
 from ariacluster_node.gateway.session import Session
@@ -41,3 +42,9 @@ async def test_stalled_readers_lose_their_connections(download: GatewayDownload)
         assert await anext(one) and await anext(other)
         assert not download.steering.allows_extra_connection
         await until(lambda: download.steering.allows_extra_connection, "another reader may ask", timeout=10)
+
+
+async def test_huge_file_does_not_reach_aria2(download: GatewayDownload, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ariacluster_node.gateway.remote_file.MAX_SIZE", SIZE - 1)
+    with pytest.raises(GatewayError, match="too_large"):
+        await download.answer(0, "", ByteRange())
