@@ -464,6 +464,8 @@ class Replica:
     ) -> list[Outcome]:
         """Like `propose`, with up to `at_once` log entries in flight, for thousands of commands. The order may change if the
         leader is lost meanwhile."""
+        if not commands and self.standalone:
+            return []
         fall_back = self._may_fall_back(commands)
         await self._prepare(commands, timeout, fall_back)
         parts = self._parts(tuple(commands))

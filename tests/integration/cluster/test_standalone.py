@@ -201,6 +201,7 @@ async def test_recovery_of_a_restored_single_voter_brings_back_the_later_tasks(t
         await nas.kill()
         link = server.url("/bytes/10/alone", login=1)
         alone = await add(laptop, link, 202, paused=True, headers=["X-Token: secret"])
+        assert (await rpc(laptop, "purgeDownloadResult")).get("result") == "OK", "although there is nothing to change"
         laptop.process.pause()
         await asyncio.to_thread(shutil.rmtree, nas.data)
         await asyncio.to_thread((tmp_path / "backup").rename, nas.data)
