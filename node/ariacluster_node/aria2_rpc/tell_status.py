@@ -264,7 +264,7 @@ def status_of(
 def metadata_status(download: Task, wanted: frozenset[str]) -> Struct:
     """Return the answer of `tellStatus` for the finished download of a torrent's metadata; see `gids.find_download`."""
     [file] = download.files_in()
-    path = METADATA + file.path if _is_magnet(download) else _path_of(download, file.path)
+    path = _metadata_path(file.path) if _is_magnet(download) else _path_of(download, file.path)
     status = status_of(download) | {
         "dir": client_dir(replace(download, result=None)),
         "files": [_file(1, path, file.length, file.length, uris_of(download))],
@@ -335,11 +335,17 @@ def _files(task: Task, total: int, completed: int, live: LiveResource | None) ->
 def _path(task: Task) -> str:
     """Return the path of a download that is one file or whose files are unknown; empty until the origin has named it."""
     if _is_magnet(task) and not (task.metadata or task.files_in()):
-        return METADATA + next(iter(fields(split(task.spec.urls[0]).query, "dn")), task.info_hash)
+        return _metadata_path(next(iter(fields(split(task.spec.urls[0]).query, "dn")), task.info_hash))
+    if task.is_dry_run:  # a client would import the file of another download that has this name
+        return ""
     if task.failures and task.state is TaskState.FAILED and task.failures[-1].message.startswith(NAME_TAKEN):
         return client_path(task, str(details_of(task.failures[-1].message).get("path", "")))
     is_named = task.spec.out or task.document or task.result or task.checkpoint or is_active(task)
     return _path_of(task, name_of(task)) if is_named else ""
+
+
+def _metadata_path(name: str) -> str:
+    return METADATA + name.replace("/", "-")
 
 
 def _path_of(task: Task, name: str) -> str:

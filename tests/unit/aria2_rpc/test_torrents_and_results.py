@@ -107,6 +107,13 @@ async def test_completed_torrent_lists_all_files_as_published(site: FakeSite, rp
     assert [file.path for file in live.files] == [f"Pack.1/{name}" for name in NAMES]
 
 
+@pytest.mark.parametrize(("link", "path"), [("http://a/b", ""), (MAGNET.replace("Name", "/../b"), "[METADATA]-..-b")])
+async def test_result_without_files_names_no_file(site: FakeSite, rpc: RpcClient, link: str, path: str) -> None:
+    await rpc.call("addUri", [link], {"gid": T})
+    await site.commit(c.Assign(T, 1, NODE, ""), c.Complete(T, 1, Result(total_bytes=9, file_count=0, files=())))
+    assert [file["path"] for file in await rpc.call("getFiles", T)] == [path]
+
+
 async def test_selection_and_padding_keep_the_indexes(site: FakeSite, rpc: RpcClient) -> None:
     await rpc.call("addUri", [MAGNET], {"gid": T, "select-file": "2-3"})
     await follow(site, PADDED)
