@@ -56,6 +56,7 @@ class NodeStatuses:
         self._reported_at: dict[str, float] = {}  # last direct report of each node, not forwarded by a leader
         self._disconnected: set[str] = set()  # nodes that closed their stream to this leader
         self._leading_since: float | None = None
+        self._member_since: dict[str, float] = {}  # when this node first saw each member
         self._watched_at = self._running_at = float("-inf")
 
     def update(self, report: StatusReport) -> None:
@@ -93,7 +94,10 @@ class NodeStatuses:
     def set_leading(self, leads: bool) -> None:
         """Set whether this node is the leader; call it every round. A new leader counts the silence of all nodes from its
         start, as it doesn't know their last reports, and considers them offline until they report to it. So
-        does a leader that was frozen: a single voter keeps the lead through that."""
+        does a leader that was frozen: a single voter keeps the lead through that. The silence of a member that
+        joins later counts from then."""
+        if (members := self._replica.state.members).keys() != self._member_since.keys():
+            self._member_since = {node: self._member_since.get(node, self._clock.monotonic()) for node in members}
         now = asyncio.get_running_loop().time()
         was_frozen, self._running_at = now - self._running_at > FROZEN_AFTER_S, now
         if not leads:
@@ -156,8 +160,8 @@ class NodeStatuses:
             online = online and (node == self._replica.node_id or (reported and node not in self._disconnected))
             is_expected = member.sleeps or member.vote_released or report is None or report.stopping
             vanished = reported and not online and not is_expected
-            led = now - self._leading_since
-            silent = led if silent is None else min(silent, led)
+            awaited = now - max(self._leading_since, self._member_since.get(node, now))
+            silent = awaited if silent is None else min(silent, awaited)
         return NodeView(member=member, report=report, silent_for=silent, online=online, vanished=vanished)
 
 

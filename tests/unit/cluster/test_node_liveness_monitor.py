@@ -7,7 +7,7 @@ from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.settings import ClusterSettings
 from ariacluster_node.cluster import node_liveness
 from ariacluster_node.cluster.node_liveness import LostNodeMonitor
-from ariacluster_node.state.commands import UpdateSettings
+from ariacluster_node.state.commands import Admit, UpdateSettings
 from ariacluster_node.system.lifecycle import background_tasks
 from ariacluster_node.system.status_report import StatusReport
 from tests.support.fakes.site import FakeSite, SiteNode, until
@@ -109,6 +109,20 @@ async def test_long_lost_node_is_removed(site: FakeSite, monkeypatch: pytest.Mon
     assert gone in site.leader().replica.state.members
     await away(site, "c", 0.1)
     await until(lambda: gone not in site.nodes["b"].replica.state.members)
+
+
+async def test_silence_of_new_member_counts_from_its_admission(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    await away(site, "", 2 * FORGET)
+    new, admitted_at = SiteNode(site, "d").me, site.clock.now()
+    await site.commit(Admit(new))
+    await looked(site, monkeypatch)
+    await away(site, "", TIMEOUT)
+    await looked(site, monkeypatch)
+    state = site.leader().replica.state
+    assert new.id in state.members
+    assert state.members[new.id].lost_since == 0
+    await away(site, "", 1)
+    await until(lambda: state.members[new.id].lost_since == admitted_at)
 
 
 async def test_clock_change_removes_nobody(site: FakeSite, monkeypatch: pytest.MonkeyPatch) -> None:
