@@ -22,6 +22,7 @@ if "tests" not in sys.modules:
     module = importlib.util.module_from_spec(spec)
     sys.modules["tests"] = module
     spec.loader.exec_module(module)
+    pytest.register_assert_rewrite("tests.support")  # so that the assertions of helpers show their values, too
 
 from tests.support import locked
 

@@ -258,6 +258,9 @@ async def test_real_cluster(cluster: Cluster, origin: Origin, album: Swarm, brow
 
         await page.locator(".ac-sidebar").get_by_role("link", name="Dashboard").click()
         await expect(leader_name).to_have_text(leader.name)
+        # A page that loaded slowly fetches the state again at its first push, and gets 503 if its node has just died.
+        sequence = await page.evaluate("ariacluster.state.sequence")
+        await page.wait_for_function("before => ariacluster.state.sequence > before", arg=sequence)
         await leader.kill()
         new = await cluster.leader(timeout=20)
         await expect(leader_name).to_have_text(new.name)

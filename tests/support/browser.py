@@ -50,7 +50,7 @@ class Watched:
         self.errors: list[str] = []
         self.outside: list[str] = []
         page.on("console", lambda text: self.errors.append(text.text) if text.type == "error" else None)
-        page.on("pageerror", lambda error: self.errors.append(str(error)))
+        page.on("pageerror", lambda error: self.errors.append(error.stack or error.message))
         page.on("request", lambda request: self._check_host(request.url))
 
     def _check_host(self, url: str) -> None:
