@@ -26,6 +26,7 @@ from ariacluster.protocol.access import (
     TokenRequest,
     TokenResource,
 )
+from ariacluster.protocol.groups import LISTING_TIMEOUT_S, GroupCreate, GroupPreview, GroupResult, SyncRequest
 from ariacluster.protocol.requests import (
     BatchRequest,
     BulkRequest,
@@ -193,6 +194,25 @@ class NodeClient:
         return self._transport.decode(
             await self._transport.call("DELETE", path, idempotent=False), AccessChangeResource
         )
+
+    # -- groups
+
+    async def preview_group(self, request: GroupCreate) -> GroupPreview:
+        """List a folder without adding it. Raises `ListingFailed`."""
+        return await self._for_listing().send("POST", routes.GROUPS_PREVIEW, request, GroupPreview)
+
+    async def add_group(self, request: GroupCreate) -> GroupResult:
+        """Add a group, or synchronize it if it exists. Raises `ListingFailed` and `NotEnoughSpace`."""
+        return await self._for_listing().send("POST", routes.GROUPS, request, GroupResult)
+
+    async def sync_group(self, group_id: str, request: SyncRequest) -> GroupResult:
+        """List the group's folder again and download its new files. Raises like `add_group`."""
+        return await self._for_listing().send("POST", fill_path(routes.GROUP_SYNC, group_id), request, GroupResult)
+
+    def _for_listing(self) -> Transport:
+        transport = copy.copy(self._transport)
+        transport.deadline += 2 * LISTING_TIMEOUT_S  # adding the files may take as long as listing them
+        return transport
 
     # -- the cluster
 

@@ -106,6 +106,20 @@ class TaskRemoved(Conflict):
     code, title = "task_removed", "A task with this id was removed"
 
 
+class NotEnoughSpace(Conflict):
+    code, title = "not_enough_space", "The files don't fit"
+
+
+class ListingFailed(AriaClusterError):
+    """Its status is not 502, because clients would repeat the request at once."""
+
+    code, status, title = "listing_failed", 422, "The folder can't be listed"
+
+
+class NotAFolder(ListingFailed):
+    code, title = "not_a_folder", "The link is not a folder"
+
+
 class Unavailable(AriaClusterError):
     """Nothing was changed; the same request may succeed later."""
 

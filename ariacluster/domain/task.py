@@ -160,6 +160,24 @@ class ClientPaths(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_
     out: str = ""
 
 
+class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """Where a group has its files from. `source`: the kind of server, such as `index` or `huggingface`; empty for a list of
+    links. `include`, `exclude`: see `path_patterns`. `revision`: the commit of its latest listing, if the source has one."""
+
+    source: str = ""
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    revision: str = ""
+
+
+class Listed(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
+    """A file as the listing of its folder describes it. `size` in bytes, None if unknown. `version`: a date or ETag that changes
+    with the file, empty if there is none."""
+
+    size: int | None = None
+    version: str = ""
+
+
 class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
     """The user's request, validated by `task_validation`.
 
@@ -186,6 +204,18 @@ class TaskSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_onl
     from_rpc: bool = False
     """True if an aria2 client has added the task."""
     client_paths: ClientPaths | None = None
+    group: GroupSpec | None = None
+    """Makes the task a group, which has a task for each file instead of a download. `urls` is then the link of the folder, or
+    empty; `out` is the folder's name in `dir`; and new files inherit the other fields."""
+    parent: str = ""
+    """The id of the group that this file belongs to."""
+    listed: Listed | None = None
+    """Set if the file comes from a listing. It is then saved as it is, under exactly the name `out`."""
+
+    @property
+    def path(self) -> str:
+        """`dir` and `out` together: the folder of a group, or the path of a listed file."""
+        return "/".join(filter(None, (self.dir, self.out)))
 
 
 def spec_hash(spec: TaskSpec) -> int:
@@ -379,8 +409,15 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
     kept_manifests: tuple[str, ...] = ()
     """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
+    expected_files: int = 0
+    """The number of tasks that a group must have to be complete; 0 while it is open, see `OpenGroup`."""
     created_at: int
     updated_at: int
+
+    @property
+    def is_group(self) -> bool:
+        """True for a group. Its `state` and `size` follow from its files, and it has no node, result or copies."""
+        return self.spec.group is not None
 
     @property
     def assigned_to(self) -> str | None:

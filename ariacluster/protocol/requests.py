@@ -87,7 +87,8 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Selects tasks that match all given fields. `q`: part of the name or a link, ignoring case. `tag`: `KEY=VALUE` or
-    `KEY`. `file_type`, `min_size` and `stored_on` (a node that has the files) select completed tasks."""
+    `KEY`. `file_type`, `min_size` and `stored_on` (a node that has the files) select completed tasks. A group counts as one
+    task, unless `group` is its id, which selects among its files, or `*`, which puts the files of all groups in their place."""
 
     ids: list[str] = []
     state: list[str] = []
@@ -97,6 +98,7 @@ class TaskFilter(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     file_type: str = ""
     min_size: Limit = 0
     stored_on: str = ""
+    group: str = ""
 
 
 class BulkRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -126,6 +126,19 @@ class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
     reason_code: str = ""
 
 
+class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
+    """The files of a group. `states`: their number by state. `unsized_count`: those that `total_bytes` lacks, because their size
+    is unknown. `source`: the kind of server, empty for a list of links. `revision`: the commit of the latest listing, if any."""
+
+    file_count: int
+    states: dict[str, int]
+    unsized_count: int = 0
+    source: str = ""
+    revision: str = ""
+    include: list[str] = []
+    exclude: list[str] = []
+
+
 class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     """A task with its live progress.
 
@@ -151,6 +164,9 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
 
     `deliver_to_name`: `deliver_to` for people, with the name of a node instead of its id.
     `unsynced`: the responding node has added or changed it without a leader, and the cluster doesn't know that yet.
+
+    `group`: set if the task is a group; its progress is that of all its files, and its `locations` have the whole folder.
+    `parent`: the group that this file belongs to.
     """
 
     id: str
@@ -209,6 +225,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     secrets: list[str] = []
     reason_code: str = ""
     unsynced: bool = False
+    group: GroupResource | None = None
+    parent: NamedId | None = None
 
     @property
     def hosts_to_trust(self) -> list[str]:

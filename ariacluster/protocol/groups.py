@@ -1,0 +1,108 @@
+"""Requests and responses for adding a group: a folder, a model or a named list of links. Sizes in bytes.
+
+Once it is added, a group is a task with `TaskResource.group`, and the routes for tasks take its id.
+"""
+
+import msgspec
+
+from ariacluster.protocol.requests import TaskCreate
+from ariacluster.protocol.resources import TaskResource
+
+LISTING_TIMEOUT_S = 600.0
+"""A node gives up a listing after this time, so clients must wait longer than for other requests."""
+
+MAX_TREE_ENTRIES = 5_000
+MAX_NAMED_PATHS = 100
+
+
+class GroupCreate(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of `POST /groups` and `/groups/preview`. Exactly one of `url` (a folder, or `hf://ORG/MODEL`) and `text` (a list of
+    links, as for an import) is required. If the group exists, it is synchronized.
+
+    `name`: of the group and of its folder in `defaults.dir`; a list needs one. `include`, `exclude`: patterns for paths in the
+    folder. `defaults`: fields for all files, without links; a token is the header `Authorization: Bearer …`, and `force` adds
+    files that don't fit. `hub`: the address of a Hugging Face mirror, by default from the settings. `replace`: download
+    changed files again. `listing`: from a preview, to use the same listing if the node still has it. `detect`: fail with
+    `not_a_folder` unless the first response clearly is a listing.
+    """
+
+    url: str | None = None
+    text: str | None = None
+    name: str | None = None
+    include: list[str] = []
+    exclude: list[str] = []
+    defaults: TaskCreate = TaskCreate()
+    hub: str = ""
+    replace: bool = False
+    listing: str = ""
+    detect: bool = False
+
+
+class SyncRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of `POST /groups/{id}/sync`. `replace`: download changed files again. `dry_run`: only report the changes.
+    `force`: add files that don't fit."""
+
+    replace: bool = False
+    dry_run: bool = False
+    force: bool = False
+
+
+class Paths(msgspec.Struct, frozen=True, kw_only=True):
+    """Some files of a group: their number, their known size, and the first 100 paths in its folder."""
+
+    count: int = 0
+    total_bytes: int = 0
+    paths: list[str] = []
+
+
+class Changes(msgspec.Struct, frozen=True, kw_only=True):
+    """How the source differs from a group. `new` files are downloaded, and so are `retried` ones, which have failed or are
+    missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay."""
+
+    new: Paths = Paths()
+    retried: Paths = Paths()
+    changed: Paths = Paths()
+    gone: Paths = Paths()
+    unchanged_count: int = 0
+
+
+class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A file, or a folder with the totals of all files in it. `unsized_count`: files that `total_bytes` lacks."""
+
+    path: str
+    is_folder: bool = False
+    total_bytes: int = 0
+    file_count: int = 1
+    unsized_count: int = 0
+
+
+class GroupPreview(msgspec.Struct, frozen=True, kw_only=True):
+    """The files that a request selects. `tree`: at most 5,000 entries, the upper levels first. `excluded_count`: files that the
+    patterns leave out. `folder`: where they go, relative to the download folder of `deliver_to_name`. `group`: the id of the
+    group, if it exists. `space_problem`: why the files don't fit, empty if they do. `free_bytes`: on the fullest node that
+    must have them all, if known."""
+
+    name: str
+    folder: str
+    source: str
+    revision: str = ""
+    listing: str = ""
+    file_count: int
+    total_bytes: int
+    unsized_count: int = 0
+    excluded_count: int = 0
+    tree: list[TreeEntry]
+    deliver_to_name: str = ""
+    free_bytes: int | None = None
+    space_problem: str = ""
+    space_problem_code: str = ""
+    group: str | None = None
+    changes: Changes
+
+
+class GroupResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The group after it was `created` or synchronized."""
+
+    task: TaskResource
+    created: bool = False
+    changes: Changes
