@@ -420,6 +420,11 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
         return self.spec.group is not None
 
     @property
+    def group_id(self) -> str:
+        """The id of the group that it is or belongs to; else empty."""
+        return self.id if self.spec.group else self.spec.parent
+
+    @property
     def assigned_to(self) -> str | None:
         """The node that works on the task now, if any."""
         return self.node if self.state in ASSIGNED else None

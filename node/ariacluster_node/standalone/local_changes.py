@@ -25,6 +25,7 @@ from ariacluster_node.state.commands import (
     Dismiss,
     Edit,
     Fail,
+    GroupCommand,
     HandoffDone,
     ImportRemovals,
     ImportTask,
@@ -64,6 +65,7 @@ RunControl = Pause | Resume | Cancel | Retry | Relink
 _LOCAL = (
     RunControl | Edit | SetQueuePosition | Remove | Dismiss | RecordSeeding | StopSeeding | SetCheckpoint | RecordDocument
     | Assign | SetFileInfo | HandoffDone | Start | Complete | CompleteEarlier | Fail | Withdraw | UseOrigin | ReportCopy
+    | GroupCommand
 )  # fmt: skip
 """Commands about a node's own tasks that need no other node."""
 
@@ -135,8 +137,13 @@ class LocalTable:
         applied = apply(state, replace(proposal, commands=commands, credential=None))
         state.history = history
         dismissed = {command.task for command in commands if isinstance(command, Dismiss)}
+        named = {command.task for command in commands if isinstance(command, Submit | _LOCAL)}
         for change in applied.changes:
-            self._record(change, dismissed)
+            # The cluster derives the state of a group itself, and one of its files doesn't make it this node's own.
+            if (task := change.after or change.before) and (
+                not task.is_group or task.id in named or task.id in self.changes
+            ):
+                self._record(change, dismissed)
         for command, outcome in zip(commands, applied.outcomes, strict=True):
             if outcome is None and isinstance(command, RunControl) and command.task in self.changes:
                 self.changes[command.task] = replace(self.changes[command.task], has_run_control=True)
@@ -171,6 +178,8 @@ class LocalTable:
             known = replace(known, dismissed=task.result.manifest)
         self._changed.add(task.id)
         self.changes[task.id] = replace(known, task=after, with_data=self.state.removed_ids.get(task.id, False))
+        if task.is_group:
+            return
         if before is not None and before.state is TaskState.PENDING:
             self.queue.discard(before)
         if after is not None and after.state is TaskState.PENDING:
@@ -217,6 +226,8 @@ def hand_over_commands(changes: Iterable[LocalChange], cluster: ClusterState, me
 def _merged(change: LocalChange, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with the local changes, as far as the state machine accepts them."""
     task = cluster.tasks[own.id]
+    if own.is_group:
+        return task if task.attempt > own.attempt else replace(own, link_revision=task.link_revision)
     if task.state is not CANCELED or change.base.state is CANCELED:
         state = ClusterState()
         state.members, state.settings = cluster.members, cluster.settings

@@ -6,6 +6,7 @@ Tasks are frozen, so the versions before and after a change can be passed around
 
 import heapq
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
@@ -67,6 +68,44 @@ class Change(NamedTuple):
     after: Task | None
 
 
+class GroupFiles:
+    """The tasks of a group's files, and their totals."""
+
+    def __init__(self) -> None:
+        self.ids: SortedDict[int, str] = SortedDict()
+        """By `seq`."""
+        self.by_path: dict[str, str] = {}
+        """Ids of the listed files by `TaskSpec.path`."""
+        self.states: Counter[TaskState] = Counter()
+        self.total_bytes = self.downloaded_bytes = self.unsized_count = 0
+        self.stored: dict[str, int] = {}
+        """The number of intact copies in each folder."""
+
+    def add(self, task: Task) -> None:
+        self.ids[task.seq] = task.id
+        if task.spec.listed:
+            self.by_path[task.spec.path] = task.id
+        self.count(task, 1)
+
+    def remove(self, task: Task) -> None:
+        del self.ids[task.seq]
+        if self.by_path.get(task.spec.path) == task.id:
+            del self.by_path[task.spec.path]
+        self.count(task, -1)
+
+    def count(self, task: Task, sign: int) -> None:
+        """Add the task to the totals, or with a `sign` of -1 subtract it."""
+        self.states[task.state] += sign
+        self.total_bytes += sign * (task.result.total_bytes if task.result else task.size)
+        if task.result:
+            self.downloaded_bytes += sign * task.result.total_bytes
+        elif not task.size and (task.spec.listed is None or task.spec.listed.size is None):
+            self.unsized_count += sign
+        for copy in task.copies:
+            if copy.state is CopyState.STORED:
+                _count(self.stored, copy.folder, sign)
+
+
 class ClusterState:
     """All tasks and members of the cluster. Only `state_machine.apply` changes it."""
 
@@ -124,6 +163,8 @@ class ClusterState:
         self.queue = PendingQueue()
         self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
         self.order: SortedDict[int, str] = SortedDict()
+        self.groups: dict[str, GroupFiles] = {}
+        """By the group's id. During a merge, files may arrive before their group. Groups are in no index but this and `order`."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
@@ -142,6 +183,11 @@ class ClusterState:
         self._connections: dict[str, int] = {}
         self._by_link: dict[int, int | tuple[int, ...]] = {}
         """Seq of the tasks that download a file, by `duplicates.key_of`. A plain int in the common case of one task."""
+
+    def all_groups(self) -> Iterator[Task]:
+        """Yield the groups in order of submission."""
+        found = (task for task in map(self.tasks.get, self.groups) if task and task.is_group)
+        return iter(sorted(found, key=lambda group: group.seq))
 
     def assigned_to(self, node: str) -> Iterator[Task]:
         """Yield the tasks that are assigned to `node`, in queue order."""
@@ -234,6 +280,7 @@ class ClusterState:
             self._unindex(before)
             self._index(task)
             self._update_links(before, task)
+            self._update_group(before, task)
         else:
             self.load(task)
         if task.assigned_to is not None and (before is None or before.attempt != task.attempt):
@@ -246,11 +293,14 @@ class ClusterState:
         self.spec_bytes += spec_size(task.spec)
         self._index(task)
         self.order[task.seq] = task.id
+        self._join_group(task)
         if task.state not in INACTIVE:
             self._index_links(task)
 
     def _index(self, task: Task) -> None:
         self.tasks[task.id] = task
+        if task.is_group:
+            return
         self.by_state[task.state][task.seq] = task.id
         if task.state is TaskState.PENDING:
             self.queue.add(task)
@@ -284,6 +334,7 @@ class ClusterState:
             self._unindex_links(task)
         del self.tasks[task.id]
         del self.order[task.seq]
+        self._leave_group(task)
         self.note_removed(task.id, with_data)
 
     def note_removed(self, task_id: str, with_data: bool = False) -> None:
@@ -375,6 +426,28 @@ class ClusterState:
         reason = message("refused.attempt_over", attempt=attempt, id=task.id, state=task.state, now=task.attempt)
         return Refusal("stale_attempt", reason)
 
+    def _update_group(self, before: Task, after: Task) -> None:
+        if before.spec is not after.spec:
+            self._leave_group(before)
+            self._join_group(after)
+        elif after.spec.parent and not after.is_group:
+            self.groups[after.spec.parent].count(before, -1)
+            self.groups[after.spec.parent].count(after, 1)
+
+    def _join_group(self, task: Task) -> None:
+        if task.group_id and task.group_id not in self.groups:
+            self.groups[task.group_id] = GroupFiles()
+        if task.group_id and not task.is_group:
+            self.groups[task.group_id].add(task)
+
+    def _leave_group(self, task: Task) -> None:
+        if (files := self.groups.get(task.group_id)) is None:
+            return
+        if not task.is_group:
+            files.remove(task)
+        if not files.ids and task.group_id not in self.tasks:
+            del self.groups[task.group_id]
+
     def _update_links(self, before: Task, after: Task) -> None:
         """Update the duplicate index if the task's links or its activity changed."""
         same = before.spec is after.spec or before.spec.urls == after.spec.urls
@@ -401,6 +474,8 @@ class ClusterState:
                 del self._by_link[key]
 
     def _unindex(self, task: Task) -> None:
+        if task.is_group:
+            return
         del self.by_state[task.state][task.seq]
         if task.state is TaskState.PENDING:
             self.queue.discard(task)

@@ -45,6 +45,31 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Identifies a request that may be repeated, also after the task was edited; 0 for others."""
     resolve_delivery: bool = False
     """For tasks of users: without `deliver_to`, the settings decide; with one that matches no node, the task is refused."""
+    group_attempt: int = 0
+    """For a file of a group: see `OpenGroup`."""
+
+
+class OpenGroup(msgspec.Struct, frozen=True, tag="open_group"):
+    """Keep a group from completing while its files are added, replaced or removed, which takes many proposals. `attempt` must
+    be its next attempt number, and fences off earlier requests. A new group is open, with attempt 0."""
+
+    task: str
+    attempt: int
+
+
+class CloseGroup(msgspec.Struct, frozen=True, tag="close_group"):
+    """Record that an open group has all its files. Refused if it has fewer than `min_files`."""
+
+    task: str
+    attempt: int
+    min_files: int = 1
+
+
+class AbandonGroup(msgspec.Struct, frozen=True, tag="abandon_group"):
+    """Fail a group whose files nobody adds any more."""
+
+    task: str
+    attempt: int
 
 
 class SetFileInfo(msgspec.Struct, frozen=True, tag="set_file_info"):
@@ -634,6 +659,9 @@ TaskCommand = (
 )  # fmt: skip
 """Commands that change one task."""
 
+GroupCommand = OpenGroup | CloseGroup | AbandonGroup
+"""Commands that apply only to a group."""
+
 MemberCommand = (
     Register | Unregister | ImportMember | MarkLost | ReleaseVote | Drain | Undrain | SetNodeLimits | RecordLeader
     | SetFolder
@@ -651,7 +679,7 @@ CopyCommand = Verify | WantCopy | CancelCopy | ReportCopy | DropCopy | FinishDel
 
 Command = (
     TaskCommand | CopyCommand | MemberCommand | MergeCommand | UseOrigin | Dismiss | RecordShare | RevokeLinks | UpdateSettings
-    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand
+    | RecordUsage | RecordIncident | MarkNotified | RewindDeadlines | AccessCommand | GroupCommand
 )  # fmt: skip
 
 COMMAND_VERSION = 1

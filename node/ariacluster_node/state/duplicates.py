@@ -22,7 +22,7 @@ def active_torrent(task: Task | None) -> str:
 
 def identities(spec: TaskSpec) -> dict[int, str]:
     """Return the normal forms of the task's links by their hash. Two tasks that share one download the same file."""
-    return _identities_of(spec.urls)
+    return {} if spec.group else _identities_of(spec.urls)
 
 
 @lru_cache(maxsize=1024)  # submitting a task needs this twice

@@ -30,6 +30,7 @@ from ariacluster_node.state.commands import (
     Command,
     CopyCommand,
     Dismiss,
+    GroupCommand,
     Outcome,
     Proposal,
     Refusal,
@@ -88,7 +89,7 @@ MAX_IN_FLIGHT = 8
 """Concurrent proposals of one bulk request. More would delay other requests."""
 
 
-_ABOUT_TASKS = TaskCommand | CopyCommand | UseOrigin | Dismiss
+_ABOUT_TASKS = TaskCommand | CopyCommand | GroupCommand | UseOrigin | Dismiss
 
 
 class Fallback(Protocol):

@@ -26,7 +26,7 @@ from ariacluster.domain.task import (
     spec_size,
 )
 from ariacluster.messages import message
-from ariacluster_node.state import failure_commands, file_commands
+from ariacluster_node.state import failure_commands, file_commands, group_commands
 from ariacluster_node.state.cluster_state import ClusterState
 from ariacluster_node.state.commands import (
     Assign,
@@ -80,7 +80,10 @@ def submit(state: ClusterState, command: Submit, at: int) -> Outcome:
         spec = with_defaults(command.spec, state) if command.resolve_delivery else command.spec
     except InvalidInput as error:
         return Refusal(error.code, error.message, field=error.field or "")
-    size = spec.document.size if spec.document else 0
+    if refusal := group_commands.refuse_submit(state, command):
+        return refusal
+    described = spec.document or spec.listed
+    size = max(0, described.size or 0) if described else 0
     source = file_commands.source_for(state, spec) if command.reject_duplicate else ""
     if isinstance(source, Refusal):
         return source
