@@ -1,14 +1,29 @@
 """Select the files of a folder with `include` and `exclude`.
 
-A pattern is a glob for the whole path in the folder, in which `*` also matches `/`, as in `hf download`. A pattern that matches a
-folder matches everything in it. Case matters.
+A pattern is a glob for the whole path in the folder, in which `*` also matches `/`, as in `hf download`. A pattern that
+matches a folder matches everything in it. Case matters.
 """
 
 import fnmatch
 import re
 from collections.abc import Callable, Iterable
 
+from ariacluster.domain.errors import InvalidInput
+
+MAX_CHARS = 16_000
+"""Limit of all patterns together, because they are stored in one task."""
+
+MAX_STARS = 200
+"""Each one takes a pass over every path."""
+
 _SPECIAL = re.compile(r"[*?[]")
+
+
+def check(patterns: Iterable[str]) -> None:
+    """Raise `InvalidInput` if the patterns are too long or would take too long to match."""
+    text = " ".join(patterns)
+    if len(text) > MAX_CHARS or text.count("*") > MAX_STARS:
+        raise InvalidInput("group.many_patterns", chars=MAX_CHARS, stars=MAX_STARS, field="include")
 
 
 def escape(path: str) -> str:

@@ -171,7 +171,7 @@ class GroupSpec(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_on
 
 
 class Listed(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=True):
-    """A file as the listing of its folder describes it. `size` in bytes, None if unknown. `version`: a date or ETag that changes
+    """A file as a listing describes it. `size` in bytes, None if unknown. `version`: a date or ETag that changes
     with the file, empty if there is none."""
 
     size: int | None = None

@@ -57,13 +57,15 @@ class Paths(msgspec.Struct, frozen=True, kw_only=True):
 
 class Changes(msgspec.Struct, frozen=True, kw_only=True):
     """How the source differs from a group. `new` files are downloaded, and so are `retried` ones, which have failed or are
-    missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay."""
+    missing on disk. `changed` files are only downloaded with `replace`. Files that are `gone` from the source stay.
+    `unverified_count`: those of the unchanged files for which the server gave no checksum, date or ETag to compare."""
 
     new: Paths = Paths()
     retried: Paths = Paths()
     changed: Paths = Paths()
     gone: Paths = Paths()
     unchanged_count: int = 0
+    unverified_count: int = 0
 
 
 class TreeEntry(msgspec.Struct, frozen=True, kw_only=True):

@@ -127,8 +127,8 @@ class TransferResource(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupResource(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a group. `states`: their number by state. `unsized_count`: those that `total_bytes` lacks, because their size
-    is unknown. `source`: the kind of server, empty for a list of links. `revision`: the commit of the latest listing, if any."""
+    """The files of a group. `states`: their number by state. `unsized_count`: those that `total_bytes` lacks.
+    `source`: the kind of server, empty for a list of links. `revision`: the commit of the latest listing, if any."""
 
     file_count: int
     states: dict[str, int]

@@ -164,7 +164,7 @@ class ClusterState:
         self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
         self.order: SortedDict[int, str] = SortedDict()
         self.groups: dict[str, GroupFiles] = {}
-        """By the group's id. During a merge, files may arrive before their group. Groups are in no index but this and `order`."""
+        """By the group's id. In a merge, files may arrive before their group. Groups are in no index but this and `order`."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}

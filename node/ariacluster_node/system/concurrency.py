@@ -2,13 +2,17 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Coroutine
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 U = TypeVar("U")
+
+TURN_S = 0.002
+"""Seconds of a long loop before the event loop continues with other work."""
 
 thread_slot: ContextVar[Callable[[], AbstractAsyncContextManager[None]]] = ContextVar(
     "thread_slot", default=nullcontext
@@ -70,6 +74,16 @@ class WakeEvent:
         if (pause := earliest - loop.time()) > 0:
             await asyncio.sleep(pause)
         self._event.clear()
+
+
+async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other work run whenever the caller has worked on them for `TURN_S`."""
+    turn_ends = 0.0
+    for item in items:
+        if time.perf_counter() > turn_ends:
+            await asyncio.sleep(0)
+            turn_ends = time.perf_counter() + TURN_S
+        yield item
 
 
 async def run_all(*coroutines: Coroutine[Any, Any, Any]) -> None:

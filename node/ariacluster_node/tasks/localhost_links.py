@@ -92,6 +92,12 @@ class LocalhostLinks:
         replace = msgspec.structs.replace
         return [replace(one, spec=replace(one.spec, node=self._me.id)) if one.task in new else one for one in submits]
 
+    async def own_servers(self, spec: TaskSpec) -> tuple[str, ...]:
+        """Return the servers that `permit` would allow a task with this spec to use."""
+        origins = origins_of(spec) if self._me.may_run(spec.node, spec.tags.items()) else ()
+        own = await self._own_hosts(map(_host_of, origins))
+        return tuple(origin for origin in origins if _host_of(origin) in own)
+
     async def _own_hosts(self, hosts: Iterable[str]) -> set[str]:
         """Return the hosts that are this machine."""
         distinct = dict.fromkeys(hosts)

@@ -4,7 +4,6 @@ be outdated: its delivery and duplicates are decided when the log entry is appli
 
 import asyncio
 import hashlib
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -40,7 +39,7 @@ from ariacluster_node.state.delivery_rules import check_target, resolve_here
 from ariacluster_node.state.file_commands import MAX_SOURCES
 from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import finish_in_thread
+from ariacluster_node.system.concurrency import finish_in_thread, in_turns
 from ariacluster_node.system.credential_detection import (
     check_inherited,
     restore_headers,
@@ -53,9 +52,6 @@ from ariacluster_node.tasks.uploads import Documents
 
 CHUNK_SIZE = 200
 """Task ids that are made at a time."""
-
-TURN_S = 0.002
-"""Seconds of validation before the event loop continues with other work."""
 
 MAX_REQUEST_BYTES = 16 * 1024 * 1024
 """Limit of what the tasks of one request add to the log. The defaults of a list are stored with each of its tasks."""
@@ -110,7 +106,7 @@ class Submissions:
         """Submit a task and return its id. Committed when this returns. The same `key` returns the same task. `task_id`: an
         unused id for it. Raises `Duplicate` with the id of a task that downloads the same file. `by_owner`: see
         `localhost_links`."""
-        spec = await self._with_document(create) or self._spec(create)
+        spec = await self._with_document(create) or self.validate(create)
         await self._catch_up()
         task_id = task_id or (token_hex(8) if key is None else self._id_of(key))
         submit = self._command(task_id, spec, create, key)
@@ -125,7 +121,7 @@ class Submissions:
     ) -> list[str]:
         """Submit the download of an aria2 client, and return the ids of its tasks: an uploaded Metalink has one for each file.
         `task_id`: an unused id for the first. `repeats`: the task from which `create` has its secrets."""
-        spec = await self._with_document(create, is_strict=False) or self._spec(create, repeats)
+        spec = await self._with_document(create, is_strict=False) or self.validate(create, repeats)
         spec = msgspec.structs.replace(spec, from_rpc=True, client_paths=paths)
         if paths:
             task_validation.validate_size(spec)
@@ -178,7 +174,7 @@ class Submissions:
             task = self._replica.state.tasks.get(task_id)
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
-            spec = self._patched(task, patch)
+            spec = self.patched(task, patch)
             if spelled := paths or _valid_paths(task.spec, spec):
                 spec = msgspec.structs.replace(spec, client_paths=spelled)
                 task_validation.validate_size(spec)
@@ -274,11 +270,7 @@ class Submissions:
         results: list[BatchItem] = []
         submits: dict[int, Submit] = {}
         room, budget = MAX_REQUEST_BYTES, ResponseBudget()
-        turn_ends = 0.0
-        for position, (line, item) in enumerate(items):
-            if time.perf_counter() > turn_ends:
-                await asyncio.sleep(0)
-                turn_ends = time.perf_counter() + TURN_S
+        async for position, (line, item) in in_turns(enumerate(items)):
             if position % CHUNK_SIZE == 0:
                 ids = _ids(CHUNK_SIZE)
             task_id = ids[position % CHUNK_SIZE] if key is None else self._id_of(f"{key}\n{position}")
@@ -286,7 +278,7 @@ class Submissions:
                 if isinstance(item, InvalidInput):
                     raise item
                 create = item if isinstance(item, TaskCreate) else item()
-                spec = await self._with_document(create) or self._spec(create)
+                spec = await self._with_document(create) or self.validate(create)
                 submits[position] = self._command(task_id, spec, create, key)
             except AriaClusterError as error:
                 if not budget.admit((error.message, error.field)):  # a huge, invalid default is quoted for each task
@@ -324,13 +316,13 @@ class Submissions:
         if create.out is not None or "out" in create.options:
             raise InvalidInput("input.own_names", field="out")
         # Validate everything else before the document is sent to other nodes.
-        spec = self._spec(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
+        spec = self.validate(msgspec.structs.replace(create, urls=[PLACEHOLDER]))
         [(kind, text)] = uploads.items()
         await self._catch_up()
         document = await self._documents.add(kind, text, spec.options, is_strict=is_strict)
         return msgspec.structs.replace(spec, urls=(document.link,), document=document)
 
-    def _spec(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
+    def validate(self, create: TaskCreate, repeats: Task | None = None) -> TaskSpec:
         """Validate a request and encrypt its secrets."""
         options: dict[str, Any] = {name: getattr(create, name) for name in SPEC_FIELDS}
         options["not_before"] = _to_ms(create.not_before)
@@ -348,7 +340,8 @@ class Submissions:
             check_inherited(spec, self.request_of(source), entered)
         return self._credentials.encrypt(spec)
 
-    def _patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
+    def patched(self, task: Task, patch: TaskPatch) -> TaskSpec:
+        """Return the spec that an edit would give the task. Raises `InvalidInput`."""
         old = self._credentials.decrypt(task.spec)
         options: dict[str, Any] = {name: getattr(old, name) for name in SPEC_FIELDS}
         options |= {"priority": old.priority.name, "max_attempts": old.max_attempts or None}
@@ -364,7 +357,7 @@ class Submissions:
         if patch.deliver_to is not UNSET:
             options["deliver_to"] = resolve_here(patch.deliver_to, self._local_node.member)
         spec = task_validation.validate_task(
-            urls=[PLACEHOLDER] if old.document else old.urls,
+            urls=[PLACEHOLDER] if old.document or not old.urls else old.urls,
             now=self._clock.now(),
             **options,
         )
@@ -372,7 +365,15 @@ class Submissions:
             raise InvalidInput("input.own_names", field="out")
         if spec.deliver_to != old.deliver_to:
             check_target(spec.deliver_to, self._replica.state.members.values())
-        spec = msgspec.structs.replace(spec, urls=old.urls, document=old.document, from_rpc=old.from_rpc)
+        spec = msgspec.structs.replace(
+            spec,
+            urls=old.urls,
+            document=old.document,
+            from_rpc=old.from_rpc,
+            group=old.group,
+            parent=old.parent,
+            listed=old.listed,
+        )
         entered = TaskSpec(
             urls=(),
             headers=() if patch.headers is UNSET else tuple(patch.headers),
