@@ -121,6 +121,7 @@ TRANSITIONS: dict[str, Transition] = {
     "redownload": Transition(
         DOWNLOADED, P, "its files were lost before their delivery, or a user retried it without them"
     ),
+    "replace": Transition(frozenset(TaskState), P, "a user synced its group, and the file has changed on the server"),
     "relink": Transition(frozenset({P, Q, D, TaskState.PAUSED, TaskState.FAILED}), P, "a user added a new link"),
     "edit": Transition(frozenset({Q, D}), P, "a user changed an option that requires a restart"),
     "cancel": Transition(
@@ -325,6 +326,11 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     arrived_at: int = 0
     changed_at: int = 0
 
+    @property
+    def is_passing(self) -> bool:
+        """Whether the files of a task with `deliver_to` are on their way out, or only here because this node downloaded them."""
+        return self.surplus or (self.original and not (self.delivered or self.job or self.arrived_at))
+
 
 class Seeding(IntEnum):
     """The state of a torrent's upload on the node that has downloaded it."""
@@ -409,6 +415,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """Hash of the last version that a standalone node has handed over, so that a repeated hand-over changes nothing."""
     kept_manifests: tuple[str, ...] = ()
     """Downloads that a standalone node has finished, but that don't count. Their files stay, because its user knows them."""
+    outdated_attempt: int = 0
+    """The attempts up to this one have downloaded a version of the file that a user wants replaced; see `ReplaceFile`."""
     expected_files: int = 0
     """The number of tasks that a group must have to be complete; 0 while it is open, see `OpenGroup`."""
     created_at: int

@@ -63,6 +63,7 @@ PEER_REPORTS = "/peers/reports"
 PEER_LISTING = "/peers/files/{id}"
 PEER_DATA = "/peers/files/{id}/{index}"
 PEER_DIGESTS = "/peers/files/{id}/{index}/digests"
+PEER_CHECK = "/peers/groups/{id}/check"
 PEER_CONFIRM = "/peers/confirm"
 PEER_DOCUMENT = "/peers/documents/{digest}"
 

@@ -167,6 +167,13 @@ async def send_digests(request: web.Request) -> web.Response:
     return web.Response(body=digests, content_type="application/octet-stream")
 
 
+@routes.post(paths.PEER_CHECK)
+async def check_group(request: web.Request) -> web.Response:
+    require_member(request)
+    await request.app[SERVICES].task_files.check_group(request.match_info["id"])
+    return json_response({"message": "checked"})
+
+
 def _parse_ref(request: web.Request) -> FilesRef:
     """Return the files that a member asks for."""
     require_member(request)

@@ -210,6 +210,9 @@ class PeerClient(Protocol):
     async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
         """See `Source.digests`. Errors as `read_data`."""
 
+    async def check_group(self, api_address: str, group_id: str) -> None:
+        """Return once that node has checked its copies of the group's files, and reported what is wrong with them."""
+
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         """Let the leader hand over to the voter with the id `node`, or to any voter if `node` is empty."""
 
@@ -432,6 +435,10 @@ class HttpPeerClient:
         if not 0 < len(reply.body) <= max_bytes:
             raise Unavailable("peer.wrong_length", address=api_address)
         return reply.body
+
+    async def check_group(self, api_address: str, group_id: str) -> None:
+        path = routes.PEER_CHECK.format(id=group_id)
+        await self._request("POST", api_address, path, timeout=DESCRIBE_TIMEOUT, max_bytes=MAX_ERROR_BYTES)
 
     async def transfer_leadership(self, api_address: str, node: str) -> None:
         await self._post_json(api_address, routes.CLUSTER_TRANSFER, TransferRequest(node=node), TRANSFER_TIMEOUT)

@@ -31,7 +31,7 @@ from ariacluster_node.storage.interface import BLOCK_BYTES, Source
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.system.clock import Clock
-from ariacluster_node.system.concurrency import WakeEvent, until_next
+from ariacluster_node.system.concurrency import WakeEvent, run_all, until_next
 
 log = structlog.get_logger()
 
@@ -185,6 +185,26 @@ class CopyKeeper:
                     await self.work.check(task)
             except (AriaClusterError, TimeoutError):
                 self.notice([task.id])
+
+    async def refresh_all(self, task_ids: list[str]) -> None:
+        """Like `refresh`, for many tasks, but wait for the end. Raises `AriaClusterError`."""
+        for start in range(0, len(task_ids), TASKS_PER_STEP):
+            copies = {
+                task.result.manifest: (task, copy)
+                for task in map(self._replica.state.tasks.get, task_ids[start : start + TASKS_PER_STEP])
+                if task and task.result and (copy := task.copy_in(self._files.folder))
+                if copy.state not in (CopyState.WANTED, CopyState.DROPPING) and not copy.surplus
+            }
+            intact = await self._files.intact_among(copies)
+            suspects = [
+                task for key, (task, copy) in copies.items() if key not in intact or copy.state is not CopyState.STORED
+            ]
+            try:
+                if suspects:
+                    await run_all(*map(self.work.check, suspects))
+            except BaseException:
+                self.notice(task.id for task in suspects)  # the check goes on, and makes the next one quick
+                raise
 
     async def source(self, ref: FilesRef) -> Source:
         """Return the files of this folder that another node asks for."""

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.state.cluster_state import INACTIVE
-from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, WantCopy
+from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
     Folders,
@@ -13,6 +13,7 @@ from ariacluster_node.state.file_locations import (
     has_nothing_to_deliver,
     is_delivered,
     readers_of,
+    required_folders,
     size_of,
     target_folders,
 )
@@ -53,6 +54,21 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     if task.delivery_due and is_delivered(task, folders):
         return [FinishDelivery(task.id)]
     return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored)]
+
+
+def repair_command(task: Task, folders: Folders, group: Task | None = None) -> Retry | WantCopy | None:
+    """Return the command that brings a failed or missing file to its target, or to that of `group`. None if it is there, or
+    on its way."""
+    if task.state is not TaskState.COMPLETED or task.is_dry_run:
+        return Retry(task.id) if task.state in INACTIVE else None
+    if not copies_with_files(task, folders):
+        return Retry(task.id)
+    for folder in required_folders(group or task, folders):
+        if (copy := task.copy_in(folder)) is None or (copy.state is CopyState.DAMAGED and not copy.job):
+            return WantCopy(
+                task.id, folder, CopyJob.DELIVERY if folder in target_folders(task, folders) else CopyJob.USER
+            )
+    return None
 
 
 def stored_folders(task: Task, folders: Folders) -> set[str]:

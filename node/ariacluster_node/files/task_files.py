@@ -29,6 +29,9 @@ HEADERS_TIMEOUT_S = 3.0
 
 REFRESH_TIMEOUT_S = 3.0
 
+REFRESHED_FILES_PER_S = 50
+"""A node gets more time for a group. Even a disk that seeks for each file is faster than this."""
+
 
 class FileContent(NamedTuple):
     """A file to send. `modified`: ns since the epoch, 0 while it is being downloaded. `etag`: changes with the content."""
@@ -119,6 +122,31 @@ class TaskFiles:
         folders = folders_of(self._replica.state.members)
         stored = (folders.get(copy.folder) for copy in task.copies if copy.state is not CopyState.WANTED)
         await asyncio.gather(*(check(folder.keeper(task).id) for folder in stored if folder and not folder.is_lost))
+
+    async def refresh_group(self, group: Task, only: Collection[str] = ()) -> set[str]:
+        """Like `refresh`, for all files of a group, with one request to each folder or `only` to these. Return the folders
+        that have answered."""
+        folders, files = folders_of(self._replica.state.members), self._replica.state.groups.get(group.id)
+        checked: set[str] = set()
+
+        async def check(folder: str) -> None:
+            with suppress(AriaClusterError, TimeoutError):
+                async with asyncio.timeout(REFRESH_TIMEOUT_S + len(files.ids if files else ()) / REFRESHED_FILES_PER_S):
+                    if folder == self._stored_files.folder:
+                        await self.check_group(group.id)
+                    else:
+                        await self._peers.check_group(folders[folder].keeper(group).api_address, group.id)
+                        await self._replica.sync()
+                    checked.add(folder)
+
+        await asyncio.gather(*(check(one) for one in only or folders if one in folders and not folders[one].is_lost))
+        return checked
+
+    async def check_group(self, group_id: str) -> None:
+        """Check the group's files in this node's folder, and let the table know what is wrong with them."""
+        await self._replica.sync_for_write(fall_back=True)
+        if files := self._replica.state.groups.get(group_id):
+            await self._keeper.refresh_all(list(files.ids.values()))
 
     def nodes_to_ask(self, task: Task, *, relayed: bool) -> list[str]:
         """Return the ids of the online nodes that have the files: those with intact copies first, and of them this one.

@@ -36,6 +36,7 @@ from ariacluster_node.state.commands import (
     Refusal,
     Relink,
     Remove,
+    ReplaceFile,
     ReportCopy,
     Resume,
     Retry,
@@ -48,7 +49,7 @@ from ariacluster_node.state.commands import (
     UseOrigin,
     Withdraw,
 )
-from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash, without_files
+from ariacluster_node.state.file_commands import MAX_SOURCES, files_hash, outdated, without_files
 from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
 from ariacluster_node.state.history import History
 from ariacluster_node.state.merge_rules import task_hash
@@ -59,7 +60,7 @@ from ariacluster_node.system.credential_detection import has_same_route, with_li
 PAUSED, FAILED, CANCELED = TaskState.PAUSED, TaskState.FAILED, TaskState.CANCELED
 STOPPED = (PAUSED, FAILED, CANCELED)
 
-RunControl = Pause | Resume | Cancel | Retry | Relink
+RunControl = Pause | Resume | Cancel | Retry | Relink | ReplaceFile
 """Commands with which a user says whether a task should run."""
 
 _LOCAL = (
@@ -318,6 +319,10 @@ def _new_result(change: LocalChange) -> Result | None:
 def _with_progress(base: Task, own: Task, cluster: ClusterState, me: str) -> Task:
     """Return the cluster's version of a task with what `me` has downloaded alone."""
     known = cluster.tasks[own.id]
+    if own.outdated_attempt > known.outdated_attempt == base.outdated_attempt:
+        known = replace(
+            outdated(cluster, known, own.spec), state=TaskState.PENDING, outdated_attempt=own.outdated_attempt
+        )
     if known.result is not None and known.result == base.result != own.result and _holders(known) <= _holders(base):
         # Its files were lost, and the user has asked for them again.
         known = replace(without_files(cluster, known), state=TaskState.PENDING)

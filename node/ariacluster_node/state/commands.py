@@ -288,6 +288,15 @@ class Relink(msgspec.Struct, frozen=True, tag="relink"):
     expected_hash: int = 0
 
 
+class ReplaceFile(msgspec.Struct, frozen=True, tag="replace_file"):
+    """Download a group's file anew with another spec, whatever its state. In each folder, the old file stays until the new one
+    replaces it. `expected_hash`: see `Edit`."""
+
+    task: str
+    spec: TaskSpec
+    expected_hash: int
+
+
 class Edit(msgspec.Struct, frozen=True, tag="edit"):
     """Change the spec of an unfinished task, except its links. For a completed task, only the delivery can change, and its
     options while it seeds.
@@ -655,7 +664,7 @@ AttemptCommand = RecordDocument | HandoffDone | Start | Fail | Release | Withdra
 TaskCommand = (
     Submit | SetFileInfo | Assign | Move | HandoffDone | Start | Complete | CompleteEarlier | Fail | Release | Withdraw
     | UseSpare | Pause | Resume | Retry | Relink | Edit | SetQueuePosition | Cancel | Remove | RecordSeeding | StopSeeding
-    | SetCheckpoint | RecordDocument
+    | SetCheckpoint | RecordDocument | ReplaceFile
 )  # fmt: skip
 """Commands that change one task."""
 

@@ -117,6 +117,8 @@ def add_files(
     folder = reported.folder if reported else member.folder if member else task.node or ""
     named = target_folders(task, folders_of(state.members)) if task.spec.deliver_to else []
     copy = Copy(folder=folder, paths=reported.paths if reported else None, original=True, delivered=folder in named)
+    if task.spec.parent and folder not in named and (wanted := task.copy_in(folder)):
+        copy = replace(copy, job=wanted.job, replaces=wanted.replaces)  # so it stays with the rest of its group
     is_due = bool(task.spec.deliver_to) and named != [folder]
     seeding = Seeding.ACTIVE if will_seed(task, is_seeding) else Seeding.NONE
     name = "deliver" if is_due else "complete"
@@ -140,6 +142,19 @@ def without_files(state: ClusterState, task: Task) -> Task:
     jobs = tuple(Copy(folder=one.folder, state=CopyState.WANTED, job=one.job, replaces=one.replaces) for one in asked)
     task = replace(task, seeding=Seeding.NONE, uploaded=0, seeded_s=0)
     return replace(task, spec=spec, result=None, copies=jobs, delivery_due=False, source="", validator="")
+
+
+def outdated(state: ClusterState, task: Task, spec: TaskSpec) -> Task:
+    """Return the task ready to download another version of its file, for all folders that keep the old one."""
+    named = target_folders(task, folders_of(state.members))
+    jobs = tuple(
+        Copy(folder=one.folder, state=CopyState.WANTED, job=CopyJob.DELIVERY if one.folder in named else CopyJob.USER)
+        for one in task.copies
+        if not one.is_passing
+    )
+    size = max(0, spec.listed.size or 0) if spec.listed else 0
+    task = replace(without_files(state, task), checkpoint=None, **NO_DATA)
+    return replace(task, spec=spec, copies=jobs, size=size, outdated_attempt=task.attempt)
 
 
 def retry_copies(state: ClusterState, task: Task, at: int) -> Outcome:
@@ -256,7 +271,10 @@ def _after_delivery(state: ClusterState, task: Task, at: int) -> Task:
     """Return the task as completed and its downloader's copy as surplus, if its delivery has just ended."""
     if not task.delivery_due or task.state in INACTIVE or not is_delivered(task, folders_of(state.members)):
         return task
-    copies = (_surplus(copy) if copy.original and not copy.delivered else copy for copy in task.copies)
+    copies = (
+        _surplus(copy) if (copy.is_passing if task.spec.parent else copy.original and not copy.delivered) else copy
+        for copy in task.copies
+    )
     return replace(_with_all(task, copies, at), state=TaskState.COMPLETED, delivery_due=False, updated_at=at)
 
 

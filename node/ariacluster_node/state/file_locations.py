@@ -91,6 +91,12 @@ def target_folders(task: Task, folders: Folders) -> list[str]:
     return [name for name, folder in folders.items() if targets(task.spec.deliver_to, folder.members)]
 
 
+def required_folders(task: Task, folders: Folders) -> list[str]:
+    """Return the targets of `deliver_to` that take files now; all of them if none does."""
+    named = target_folders(task, folders)
+    return [folder for folder in named if folders[folder].takes_files] or named
+
+
 def is_delivered(task: Task, folders: Folders) -> bool:
     """Return whether the files have arrived at a target of `deliver_to`, and at all targets that take files now."""
     delivered, named = {copy.folder for copy in task.copies if copy.delivered}, target_folders(task, folders)

@@ -36,8 +36,8 @@ _STATE_ORDER = (
 def resolve_conflict(one: Task, other: Task) -> Task:
     """Return the task that is kept of two with the same id. `seq` is not compared: each cluster has its own.
 
-    A completed task always wins, and then one that has its files. Otherwise the later attempt wins, and within
-    one attempt the later state.
+    The newer version of a replaced file wins, then a completed task, and then one that has its files. Otherwise the
+    later attempt wins, and within one attempt the later state.
     """
     return max(one, other, key=_precedence)
 
@@ -75,7 +75,7 @@ def _precedence(task: Task) -> tuple[object, ...]:
     done = task.state is TaskState.COMPLETED, task.result is not None
     # The encoded task breaks a tie, so that every node keeps the same one.
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(task, seq=0))
-    return done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
+    return task.outdated_attempt, done, task.attempt, _STATE_ORDER.index(task.state), task.updated_at, encoded
 
 
 REMOVALS_PER_COMMAND = 500

@@ -44,6 +44,7 @@ from ariacluster_node.state.commands import (
     Refusal,
     Release,
     Relink,
+    ReplaceFile,
     Resume,
     Retry,
     SetCheckpoint,
@@ -220,7 +221,8 @@ def _set_checkpoint(state: ClusterState, task: Task, command: SetCheckpoint, _at
 
 def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Outcome:
     # An attempt that was released or paused may still complete the task.
-    if task.attempt != command.attempt or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
+    is_latest = task.outdated_attempt < command.attempt == task.attempt
+    if not is_latest or task.node is None or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if command.files_hash not in (0, file_commands.files_hash(task.spec)):
         refusal = Refusal("conflict", message("refused.edited", id=task.id))
@@ -237,7 +239,7 @@ def _complete(state: ClusterState, task: Task, command: Complete, at: int) -> Ou
 
 
 def _complete_earlier(state: ClusterState, task: Task, command: CompleteEarlier, at: int) -> Outcome:
-    if not 0 < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
+    if not task.outdated_attempt < command.attempt <= task.attempt or task.state in (*DOWNLOADED, TaskState.CANCELED):
         return state.stale_attempt(task, command.attempt)
     if command.files_hash not in (0, file_commands.files_hash(task.spec)):
         return Refusal("conflict", message("refused.edited", id=task.id))
@@ -343,6 +345,15 @@ def _relink(state: ClusterState, task: Task, command: Relink, at: int) -> Outcom
         not_before=_not_before(spec.not_before, at),
         **_reset_attempts(task, spec),
     )
+
+
+def _replace_file(state: ClusterState, task: Task, command: ReplaceFile, at: int) -> Outcome:
+    old, new = task.spec, command.spec
+    is_same_file = old.parent and (new.parent, new.path, new.group) == (old.parent, old.path, None)
+    if spec_hash(old) != command.expected_hash or not is_same_file:
+        return Refusal("conflict", message("refused.edited", id=command.task))
+    fields = _reset_attempts(task, new) | {"not_before": _not_before(new.not_before, at)}
+    return state.transition(file_commands.outdated(state, task, new), "replace", at, **fields)
 
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
@@ -456,6 +467,7 @@ HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     Resume: _resume,
     Retry: _retry,
     Relink: _relink,
+    ReplaceFile: _replace_file,
     Edit: _edit,
     SetQueuePosition: _set_queue_position,
     Cancel: _cancel,

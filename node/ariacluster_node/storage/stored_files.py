@@ -13,7 +13,7 @@ import errno
 import hashlib
 import os
 import time
-from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from enum import Enum
 from math import inf
@@ -172,6 +172,16 @@ class StoredFiles:
     async def look(self, manifest_id: str) -> Findings:
         """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
         return await _read(self._look, manifest_id)
+
+    async def intact_among(self, manifest_ids: Iterable[str]) -> set[str]:
+        """Return the manifests whose files all have their fingerprints."""
+
+        def look() -> set[str]:
+            with self._manifests.current():
+                found = {manifest_id: self._look(manifest_id) for manifest_id in manifest_ids}
+            return {key for key, (files, faults, unsure) in found.items() if files and not (faults or unsure)}
+
+        return await _read(look)
 
     async def check(
         self,

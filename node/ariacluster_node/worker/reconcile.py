@@ -26,7 +26,8 @@ def content_hash(spec: TaskSpec) -> int:
     options = start_options(spec.options)
     # A new link leads to the same file, but not to the same page.
     links = spec.urls if KEEP_PAGE in spec.options else ()
-    return short_hash((spec.checksum, sorted(options.items()), *links)) + 1  # on the disk, 0 stands for no hash
+    # On the disk, 0 stands for no hash.
+    return short_hash((spec.checksum, spec.listed, sorted(options.items()), *links)) + 1
 
 
 class Transfer(msgspec.Struct, frozen=True, kw_only=True):
