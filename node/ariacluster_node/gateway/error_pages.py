@@ -14,6 +14,9 @@ MESSAGE_BYTES = 1_024
 
 MAX_TEXT_CHARS = 120
 
+INDEX_BYTES = 32_768
+"""The part of a page that shows whether it is the index of a folder."""
+
 HTML = frozenset({"text/html", "application/xhtml+xml"})
 OTHER_TEXT = frozenset({"application/json", "application/problem+json", "application/xml", "text/plain", "text/xml"})
 """Media types of error messages that servers send instead of a file. Some servers send any file as plain text."""
@@ -46,6 +49,15 @@ _FILE_CONTENT = re.compile(rb"[\0-\x08\x0e-\x1a]|%PDF-")
 _OFFICE_EXPORT = re.compile(rb"urn:schemas-microsoft-com:office|<table", re.I)
 """Many web apps export HTML as .xls or .doc, and Office opens it."""
 
+_INDEX = re.compile(
+    rb"""<(?:title|h1)[^<>]{0,99}>\s*+(?:Index\ of|Directory\ listing\ (?:for|of))\ /  # nginx, Apache, Python, rclone
+    | href="\?C=N(?:;|&amp;)O=[AD]  # Apache with a header of its own
+    | <title>/(?:[^<>]{0,4096}/)?</title>  # Caddy""",
+    re.I | re.X,
+)
+_JSON_INDEX = re.compile(rb'\s*+\[\s*+\{ ?"name":"(?:[^"\\]|\\.)*+",(?: "type":"\w+", "mtime"|"size":\d+,"url":"\./)')
+"""The first entry, as nginx and Caddy write it."""
+
 _TITLE = re.compile(r"<title[^<>]*>([^<]+)", re.I)
 _MARKUP = re.compile(r"<(script|style)\b.*?(?:</\1|\Z)[^<>]*>?|<[^<>]*>?", re.I | re.S)
 _SENTENCE_END = re.compile(r"(?<=[.!?]) ")
@@ -74,6 +86,13 @@ def is_page(
         may_have_tags = extension in _TEXT_EXTENSIONS or head.startswith(b"<?xml")
         return has_tags or is_message or (not may_have_tags and bool(_SOME_HTML.search(head)))
     return is_message and is_error and media_type in OTHER_TEXT
+
+
+def is_index(media_type: str, head: bytes) -> bool:
+    """Return whether a response that starts with `head` clearly is a list of a folder that the server has generated."""
+    if media_type in HTML:
+        return _INDEX.search(head, 0, INDEX_BYTES) is not None
+    return media_type == "application/json" and _JSON_INDEX.match(head, 0, INDEX_BYTES) is not None
 
 
 def may_be_page(size: int, head: bytes) -> bool:

@@ -276,7 +276,7 @@ class Session:
             for redirects in range(MAX_REDIRECTS + 1):
                 raw = await self._send(method, link, url, headers if redirects >= plain_hops else {})
                 try:
-                    if raw.status in SUCCESSES:
+                    if raw.status in SUCCESSES or (method, raw.status) == ("PROPFIND", 207):
                         return Response(raw, url, redirects)
                     if raw.status not in REDIRECTS or "Location" not in raw.headers:
                         raise self._refusal(link, url, raw)

@@ -1,0 +1,187 @@
+"""List the index pages of web servers: HTML, or the JSON of Caddy and nginx."""
+
+import asyncio
+import html
+import re
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from urllib.parse import quote
+
+import msgspec
+
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.file_names import DEFAULT_NAME
+from ariacluster.domain.task import FailureKind
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.allowed_networks import ip_of, is_own_name
+from ariacluster_node.gateway import error_pages
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.response_headers import media_type_of
+from ariacluster_node.gateway.session import Response, name_of_server
+from ariacluster_node.gateway.versions import version_of
+from ariacluster_node.sources.http_folders import FolderLinks, add_folders, child_at
+from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.walk import CONNECTIONS, Child, Page, Walk, check_count, valid_size
+from ariacluster_node.state.retry import LOCAL_SERVER
+from ariacluster_node.system.concurrency import in_turns, run_all
+
+ACCEPT = {"Accept": "text/html, application/json;q=0.9, */*;q=0.1"}
+"""Caddy sends JSON, with exact sizes and dates, if it is mentioned at all."""
+
+SIZES_TIMEOUT_S = 30.0
+"""Time for asking for the sizes that the pages lack. The others stay unknown until their download."""
+
+CADDY_FILE_LIMIT = 10_000
+"""Caddy 2.9 and later end a listing here by default, without a sign. Unlike old versions, they send `Vary: Accept`."""
+
+# Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
+_TOKEN = re.compile(
+    rb"""<a\s(?P<attributes>(?:[^<>"']|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,1024}+)>
+        (?:[^<]{0,1024}+</a>\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
+    | (?P<skipped><!--|<script\b) | .[^<]{0,65536}+""",
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+_HREF = re.compile(rb"""(?:^|\s)href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|(\S++))""", re.IGNORECASE)
+_ENTITY = re.compile(r"&#?\w{1,32};")
+"""In an attribute, `&copy` without a semicolon is no entity."""
+
+
+class _JsonEntry(msgspec.Struct, gc=False):
+    """Caddy has `url`, `is_dir` and `mod_time`; nginx has `type` and `mtime`."""
+
+    name: str
+    size: int | None = None
+    url: str = ""
+    is_dir: bool = False
+    is_symlink: bool = False
+    mod_time: str = ""
+    type: str = ""
+    mtime: str = ""
+
+
+def is_index(page: Page) -> bool:
+    """Return whether a page clearly is the index of a folder."""
+    return error_pages.is_index(media_type_of(page.headers), page.body)
+
+
+async def fetch_index(walk: Walk, url: str) -> Page:
+    """Request a folder's page. The body is empty if the response is a file."""
+
+    def wants(response: Response) -> bool:
+        media_type = media_type_of(response.headers)
+        return (
+            media_type in error_pages.HTML
+            or _is_empty(response.head)
+            or error_pages.is_index(media_type, response.head)
+        )
+
+    return await walk.fetch(url, ACCEPT, wants=wants)
+
+
+def _is_empty(body: bytes) -> bool:
+    return b"".join(body[:100].split()) in (b"[]", b"null")
+
+
+async def list_index(walk: Walk, first: Page | None = None) -> Listing:
+    """List a folder by its index pages. `first`: its own page, if that is known."""
+    first = first or await fetch_index(walk, walk.link)
+    is_generated = is_index(first)
+
+    async def parse(page: Page) -> list[Child]:
+        if _is_empty(page.body):
+            return []
+        if not page.body or (is_generated and not is_index(page)):
+            raise ListingFailed("listing.hidden")
+        children: dict[tuple[str, bool], Child] = {}
+        async for child in _in_html(page) if media_type_of(page.headers) in error_pages.HTML else _in_json(page):
+            children[child.name, child.is_folder] = child  # an icon may have the same link
+            check_count(len(children))
+        return list(children.values())
+
+    await add_folders(walk, first, lambda url: fetch_index(walk, url), parse)
+    await _add_sizes(walk)
+    return walk.listing("index")
+
+
+async def _in_html(page: Page) -> AsyncIterator[Child]:
+    has_length = "Content-Length" in page.headers or "Transfer-Encoding" in page.headers
+    if not has_length and b"<html" in page.body[:1024].lower() and b"</html" not in page.body[-65536:].lower():
+        raise ListingFailed("listing.malformed")  # nothing else tells a broken connection from the end
+    links, skip_to = FolderLinks(page.url), b""
+    async for token in in_turns(_TOKEN.finditer(page.body)):
+        if skip_to:
+            skip_to = b"" if skip_to in token[0].lower() else skip_to
+        elif token["skipped"]:
+            skip_to = b"-->" if token[0] == b"<!--" else b"</script"
+        elif token["attributes"] and (found := _HREF.search(token["attributes"])):
+            href = b"".join(found.groups(b"")).strip().decode(errors="surrogateescape")
+            href = _ENTITY.sub(lambda entity: html.unescape(entity[0]), href)
+            if child := _linked_child(page, links, href, int(token["size"]) if token["size"] else None):
+                yield child
+
+
+def _linked_child(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | None:
+    """Return the child that a link leads to; None for links that sort, or lead to other folders or sites."""
+    link, own = split(href), split(page.url)
+    is_own = (
+        name_of_server(href if link.scheme else f"{own.scheme}:{href}") == name_of_server(page.url)
+        if link.host
+        else not link.scheme
+    )
+    names = links.below(link.path) if is_own and link.path else None
+    if names and names[1:] in ([], [DEFAULT_NAME]):
+        return child_at(names[0], len(names) > 1 or link.path.endswith("/"), size)
+    if names is not None or not link.path or link.path.endswith(("/", "/..", DEFAULT_NAME)) or link.path == "..":
+        return None
+    # No page needs such a link to a file for navigation. The walk refuses its name, unless the user excludes it.
+    address = ip_of(link.host)
+    is_attack = ".." in link.path.split("/") if is_own else is_own_name(link.host) or (address and address.is_loopback)
+    return child_at(link.host + link.path) if is_attack else None
+
+
+async def _in_json(page: Page) -> AsyncIterator[Child]:
+    check_count(page.body.count(b'"name"'))
+    try:
+        entries = msgspec.json.decode(page.body, type=list[_JsonEntry])
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        raise ListingFailed("listing.malformed") from None
+    if len(entries) == CADDY_FILE_LIMIT and "Accept" in page.headers.get("Vary", "").split(", "):
+        raise ListingFailed("listing.cut_off", most=CADDY_FILE_LIMIT)
+    async for entry in in_turns(entries):
+        segment = entry.url.removeprefix("./").removesuffix("/") or quote(entry.name, safe="")
+        child = child_at(segment, entry.is_dir or entry.type == "directory")
+        # Caddy describes a symbolic link, not its target.
+        yield child if entry.is_symlink else child._replace(size=entry.size, version=entry.mod_time or entry.mtime)
+
+
+async def _add_sizes(walk: Walk) -> None:
+    left = enumerate(walk.entries)
+
+    async def work() -> None:
+        async for position, entry in in_turns(left):
+            if entry.size is None and walk.is_selected(entry.path):
+                try:
+                    walk.entries[position] = await _with_size(walk, entry)
+                except GatewayError as error:  # its download will show any other error
+                    if error.code == LOCAL_SERVER:
+                        raise ListingFailed("listing.subfolder", path=shown(entry.path), error=error.message) from None
+                    if error.kind is FailureKind.THROTTLED or error.status in (405, 501):
+                        return
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SIZES_TIMEOUT_S):
+            await run_all(*(work() for _ in range(CONNECTIONS)))
+
+
+async def _with_size(walk: Walk, entry: Entry) -> Entry:
+    response = await walk.session.get(entry.url, {}, method="HEAD")
+    response.close()
+    size = valid_size(response.extent.size)
+    found = version_of(response.headers, size, "", walk.session.clock.now())
+    is_static = found.etag or found.last_modified
+    # A script may answer HEAD with the length 0, or with that of a login page.
+    if found.encoding or (not is_static and (not size or found.media_type in error_pages.HTML)):
+        return entry
+    # A download records the ETag, which tells more than the date.
+    return msgspec.structs.replace(entry, size=size, version="" if found.strong_etag else found.last_modified)

@@ -1,0 +1,122 @@
+"""Find out which kind of source a link leads to, and list it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.task import TaskSpec
+from ariacluster.domain.url_parser import split
+from ariacluster.protocol.groups import LISTING_TIMEOUT_S
+from ariacluster_node.gateway.error_pages import HTML
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.response_headers import media_type_of
+from ariacluster_node.gateway.session import Session
+from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
+from ariacluster_node.sources.interface import Listing
+from ariacluster_node.sources.s3 import find_bucket, list_s3
+from ariacluster_node.sources.walk import Walk
+from ariacluster_node.sources.webdav import fetch_properties, list_webdav
+from ariacluster_node.system.clock import Clock
+
+Source = Callable[[Walk], Awaitable[Listing]]
+
+DETECT_TIMEOUT_S = 10.0
+"""The user may just want a file, and waits for this before it is added."""
+
+_SOURCES: dict[str, Source] = {
+    "index": list_index,
+    "s3": list_s3,
+    "webdav": list_webdav,
+}
+"""By `GroupSpec.source`, or else the scheme of the link."""
+
+_FOLDER_TYPES = HTML | {"application/json", "application/xml", "text/xml", "httpd/unix-directory"}
+
+
+class SourceLister:
+    """Implement `Lister`."""
+
+    def __init__(self, network: Network, clock: Clock) -> None:
+        self._network = network
+        self._clock = clock
+
+    async def list_files(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = (), detect: bool = False) -> Listing:
+        walk = Walk(spec, Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers))
+        scheme = split(walk.link).scheme
+        source = _SOURCES.get(spec.group.source if spec.group and spec.group.source else scheme)
+        if source is None and scheme not in ("http", "https"):
+            raise NotAFolder("listing.no_folder")
+        try:
+            async with asyncio.timeout(LISTING_TIMEOUT_S):
+                source = source or await (_detect(walk) if detect else _recognize(walk))
+                return await source(walk)
+        except GatewayError as error:
+            raise ListingFailed("listing.failed", error=error.message) from None
+        except TimeoutError:
+            raise ListingFailed("listing.slow", minutes=round(LISTING_TIMEOUT_S / 60)) from None
+
+
+async def _recognize(walk: Walk) -> Source:
+    """Return the source of a link that is meant as a folder. As a last resort, any page with links will do."""
+    # WebDAV comes first: such servers often have index pages, too, but those lack sizes and hidden files.
+    if source := await _as_webdav(walk):
+        return source
+    try:
+        page = await fetch_index(walk, walk.link)
+    except GatewayError as error:
+        if _may_be_prefix(error) and (source := await _as_s3(walk)):
+            return source
+        raise
+    if not is_index(page) and (source := await _as_s3(walk)):
+        return source
+    if not page.body:
+        raise NotAFolder("listing.no_folder")
+    return partial(list_index, first=page)
+
+
+async def _detect(walk: Walk) -> Source:
+    """Return the source of a link that clearly is a folder. The link of a file gets no GET, because it may work only once."""
+    with suppress(GatewayError, TimeoutError):
+        async with asyncio.timeout(DETECT_TIMEOUT_S):
+            if source := await _as_clear_folder(walk):
+                return source
+    raise NotAFolder("listing.no_folder")
+
+
+async def _as_clear_folder(walk: Walk) -> Source | None:
+    try:
+        response = await walk.session.get(walk.link, ACCEPT, method="HEAD")
+    except GatewayError as error:
+        if _may_be_prefix(error):
+            return await _as_webdav(walk) or await _as_s3(walk)
+        return await _as_webdav(walk) if error.status in (405, 501) else None
+    response.close()
+    is_page = media_type_of(response.headers) in _FOLDER_TYPES
+    if "Content-Disposition" in response.headers or (response.extent.size and not is_page):
+        return None
+    if source := await _as_webdav(walk):
+        return source
+    if is_page and is_index(page := await fetch_index(walk, walk.link)):
+        return partial(list_index, first=page)
+    return await _as_s3(walk) if is_page or "x-amz-request-id" in response.headers else None
+
+
+def _may_be_prefix(error: GatewayError) -> bool:
+    """To S3, the link of a prefix names an object that doesn't exist."""
+    return error.status in (400, 403, 404)
+
+
+async def _as_webdav(walk: Walk) -> Source | None:
+    with suppress(GatewayError):
+        if (page := await fetch_properties(walk, walk.link)).body:
+            return partial(list_webdav, first=page)
+    return None
+
+
+async def _as_s3(walk: Walk) -> Source | None:
+    with suppress(GatewayError, NotAFolder):
+        return partial(list_s3, bucket=await find_bucket(walk))
+    return None

@@ -1,0 +1,92 @@
+"""List a prefix of a public S3 bucket, on any endpoint (`ListObjectsV2`)."""
+
+from typing import NamedTuple
+from urllib.parse import quote, unquote, unquote_plus, urlencode
+
+from msgspec.structs import replace
+
+from ariacluster.domain.errors import ListingFailed, NotAFolder
+from ariacluster.domain.url_parser import fields, split
+from ariacluster_node.gateway.errors import GatewayError
+from ariacluster_node.sources.http_folders import link_at
+from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.walk import Page, Walk, check_count
+from ariacluster_node.sources.xml_records import has_root, read_records, to_size
+from ariacluster_node.system.concurrency import in_turns
+
+_ROOT = "ListBucketResult"
+
+
+class Bucket(NamedTuple):
+    """`url` and `prefix` end in a slash, unless the latter is empty. `first`: the first page of the prefix."""
+
+    url: str
+    prefix: str
+    first: Page
+
+
+async def find_bucket(walk: Walk) -> Bucket:
+    """Find out whether the host or the first folder of the link is the bucket. Raises `GatewayError` and `NotAFolder`."""
+    link, errors = split(walk.link), []
+    path = link.path.strip("/")
+    name, _, rest = path.partition("/")
+    for root, folder in [("/", path), (f"/{name}/", rest)] if name else [("/", "")]:
+        folder = unquote(folder, errors="surrogateescape") or "".join(fields(link.query, "prefix")).rstrip("/")
+        url, prefix = link_at(walk.link, root, link.login), folder and f"{folder}/"
+        try:
+            if (page := await _fetch(walk, url, prefix, {"list-type": "2"})).body:
+                return Bucket(url, prefix, page)
+        except GatewayError as error:
+            errors.append(error)
+    raise errors[0] if errors else NotAFolder("listing.no_folder")
+
+
+async def _fetch(walk: Walk, url: str, prefix: str, position: dict[str, str]) -> Page:
+    # XML can't express every character of a key.
+    query = urlencode({**position, "prefix": prefix, "encoding-type": "url"}, quote_via=quote, errors="surrogateescape")
+    return await walk.fetch(f"{url}?{query}", wants=lambda response: has_root(response.head, _ROOT))
+
+
+async def list_s3(walk: Walk, bucket: Bucket | None = None) -> Listing:
+    """List the objects below the prefix in the link."""
+    url, prefix, page = bucket or await find_bucket(walk)
+    while True:
+        result, objects = await _parse(page)
+        if is_truncated := result.get("IsTruncated") == "true":
+            token = result.get("NextContinuationToken")
+            # Some servers only know the first version of the request, which continues after a key.
+            marker = objects[-1].path if objects else ""
+            position = {"list-type": "2", "continuation-token": token} if token else {"marker": marker}
+            walk.turn_page(token or marker)
+        async for found in in_turns(objects):
+            if not found.path.startswith(prefix):
+                raise ListingFailed("listing.outside", path=shown(found.path))
+            if not found.path.endswith("/"):  # such a key stands for a folder
+                link = url + quote(found.path, errors="surrogateescape")
+                walk.add(replace(found, path=found.path.removeprefix(prefix), url=link))
+        if not is_truncated:
+            return walk.listing("s3", (prefix[:-1] or result.get("Name", "")).rpartition("/")[2])
+        page = await _fetch(walk, url, prefix, position)
+
+
+async def _parse(page: Page) -> tuple[dict[str, str], list[Entry]]:
+    """Return the fields of the result, and its objects with their keys as paths."""
+    result, objects = {}, []
+    async for element, texts in read_records(page.body, _ROOT):
+        if element == "Contents":
+            # The ETag is no checksum: that of an encrypted object only looks like its MD5.
+            version = texts.get("ETag", "").strip('"') or texts.get("LastModified", "")
+            objects.append(
+                Entry(path=texts.get("Key", ""), url="", size=to_size(texts.get("Size", "")), version=version)
+            )
+            check_count(len(objects))
+        else:
+            result[element] = texts[""].strip()
+    if "CommonPrefixes" in result:  # a cache has ignored the query, and the subfolders would be missing
+        raise ListingFailed("listing.malformed")
+    if result.get("EncodingType") == "url":
+        objects = [
+            replace(one, path=unquote_plus(one.path, errors="surrogateescape")) async for one in in_turns(objects)
+        ]
+    return result, objects

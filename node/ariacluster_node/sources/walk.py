@@ -1,0 +1,237 @@
+"""One listing in progress: its requests, its files and its limits. All sources use it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
+from io import BytesIO
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from msgspec.structs import replace
+
+from ariacluster.domain import path_patterns
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.task import FailureKind, GroupSpec, TaskSpec
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import TRY_AGAIN, GatewayError
+from ariacluster_node.gateway.response_headers import encoding_of
+from ariacluster_node.gateway.session import Response, Session
+from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.paths import check_path, clean_path, folder_of, shown
+from ariacluster_node.state.task_commands import MAX_TASKS
+from ariacluster_node.system.concurrency import in_turns, race
+
+MAX_ENTRIES = MAX_TASKS
+"""Limit of files, and separately of folders."""
+
+MAX_KEPT_CHARS = 400 * MAX_ENTRIES
+"""Limit of all paths and links together."""
+
+MAX_PAGE_BYTES = 96 * 1024 * 1024
+"""WebDAV takes up to 900 bytes for a file, and a folder may have 100,000."""
+
+MAX_TOTAL_BYTES = 1024 * 1024 * 1024
+
+SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
+"""A listing may have this many pages, and one more for so many files. Real pages have about 1,000 files."""
+
+MAX_REPEATS = 24
+"""Folders on one path that may look like one above them. Systems follow 32 or 40 symbolic links, and a loop then seems to end."""
+
+MAX_VERSION_CHARS = 200
+MAX_FILE_BYTES = 2**45
+"""A larger size counts as unknown, so that the sum of all fits into 63 bits."""
+
+CONNECTIONS = 6
+"""As in browsers. Python's `http.server` drops further ones that arrive at the same time."""
+
+RETRY_DELAYS_S = (0.25, 1.0, 3.0)
+
+MAX_WAIT_S = 300
+"""The longest wait that a server may ask for. Hugging Face resets its limits after this time."""
+
+
+class Page(NamedTuple):
+    """A whole response. `url`: after redirects."""
+
+    url: str
+    headers: Mapping[str, str]
+    body: bytes
+
+
+class Child(NamedTuple):
+    """A file or folder in a folder. `url`: a whole link, or the part to append to the folder's. The rest: see `Entry`."""
+
+    name: str
+    url: str
+    is_folder: bool = False
+    size: int | None = None
+    version: str = ""
+    checksum: str | None = None
+
+
+class _Folder(NamedTuple):
+    """`above`: a hash of the names in each folder above it. `loop`: the first folder on its path that repeats one."""
+
+    url: str
+    path: str = ""
+    above: tuple[int, ...] = ()
+    repeats: int = 0
+    loop: str = ""
+
+
+class Walk:
+    """The listing of a group's folder. Its methods raise `ListingFailed` at a limit or a name that can't be used."""
+
+    def __init__(self, spec: TaskSpec, session: Session) -> None:
+        self.spec, self.link, self.session = spec, spec.urls[0], session
+        group = spec.group or GroupSpec()
+        self.is_selected = path_patterns.selector(group.include, group.exclude)
+        self.entries: list[Entry] = []
+        self._is_excluded = path_patterns.matcher(group.exclude)
+        self._is_folder: dict[str, bool] = {}
+        """The paths of the selected files, and of the folders above them."""
+        self._pages: set[int] = set()
+        self._folders = self._kept_chars = self._received_bytes = 0
+
+    async def fetch(
+        self,
+        url: str,
+        headers: Mapping[str, str] | None = None,
+        method: str = "GET",
+        *,
+        wants: Callable[[Response], bool] = lambda _: True,
+    ) -> Page:
+        """Request a page, and again if the server is busy or the connection breaks. Raises `GatewayError`.
+
+        The body stays empty unless `wants` accepts the response by its `head`.
+        """
+        delays = iter(RETRY_DELAYS_S)
+        while True:
+            try:
+                with closing(await self.session.get(url, headers or {}, method=method)) as response:
+                    body = b"" if method == "HEAD" else await self._read(response, wants)
+                    return Page(response.url, response.headers, body)
+            except GatewayError as error:
+                is_temporary = error.kind is FailureKind.THROTTLED or error.status in (TRY_AGAIN, 500)
+                if not is_temporary or (delay := next(delays, None)) is None or error.retry_after > MAX_WAIT_S * 1000:
+                    raise
+                await asyncio.sleep(max(delay, error.retry_after / 1000))
+
+    async def _read(self, response: Response, wants: Callable[[Response], bool]) -> bytes:
+        if encoding_of(response.headers):
+            await response.decompress()
+        await response.read_head()
+        if not wants(response):
+            return b""
+        body = BytesIO()
+        async for block in response.blocks():
+            self._received_bytes += body.write(block)
+            if body.tell() > MAX_PAGE_BYTES or self._received_bytes > MAX_TOTAL_BYTES:
+                raise ListingFailed("listing.too_large")
+        return body.getvalue()
+
+    def turn_page(self, token: str) -> None:
+        """Count a further page, by its token or link."""
+        if hash(token) in self._pages or len(self._pages) >= SPARE_PAGES + len(self.entries) // FILES_PER_PAGE:
+            raise ListingFailed("listing.endless")
+        self._pages.add(hash(token))
+
+    def add(self, entry: Entry) -> None:
+        """Add a file with its path as the server has it. Only a selected file must have a valid path."""
+        path = clean_path(entry.path)
+        if self.is_selected(path):
+            check_path(path)
+            self._claim(path)
+        version = entry.version if len(entry.version) <= MAX_VERSION_CHARS and entry.version.isprintable() else ""
+        self.entries.append(replace(entry, path=path, size=valid_size(entry.size), version=version))
+        self._keep(path, entry.url)
+
+    def _claim(self, path: str) -> None:
+        is_folder = False
+        while path and path not in self._is_folder:
+            self._is_folder[path] = is_folder
+            self._kept_chars += len(path) if is_folder else 0
+            path, is_folder = path.rpartition("/")[0], True
+        if path and not (is_folder and self._is_folder[path]):
+            raise ListingFailed("listing.collision", path=shown(path))
+
+    def _keep(self, path: str, url: str) -> None:
+        self._kept_chars += len(path) + len(url)
+        check_count(max(len(self.entries), self._folders))
+        if self._kept_chars > MAX_KEPT_CHARS:
+            raise ListingFailed("listing.too_large")
+
+    async def descend(
+        self, url: str, read: Callable[[str], Awaitable[Sequence[Child]]], workers: int = CONNECTIONS
+    ) -> None:
+        """Add the files in and below a folder. `read` returns the children of the folder with a link."""
+        # Depth first, because a loop that branches has millions of folders in its upper levels.
+        folders: asyncio.PriorityQueue[tuple[int, _Folder]] = asyncio.PriorityQueue()
+        folders.put_nowait((0, _Folder(url)))
+
+        async def work() -> None:
+            while True:
+                rank, folder = await folders.get()
+                try:
+                    children = await read(folder.url)
+                except (GatewayError, ListingFailed) as error:
+                    if not folder.path:
+                        raise
+                    raise ListingFailed("listing.subfolder", path=shown(folder.path), error=error.message) from None
+                inner = _enter(folder, children)
+                async for child in in_turns(children):
+                    if found := self._add_child(inner, child):
+                        folders.put_nowait((rank - 1, found))
+                folders.task_done()
+
+        await race(folders.join(), *(work() for _ in range(workers)))
+
+    def _add_child(self, folder: _Folder, child: Child) -> _Folder | None:
+        """Add a file, or return a folder that must be read."""
+        path = clean_path(f"{folder.path}/{child.name}" if folder.path else child.name)
+        url = child.url if "://" in child.url else folder.url + child.url
+        if child.is_folder and self._is_excluded(path):
+            return None
+        if "/" in child.name and (child.is_folder or self.is_selected(path)):
+            raise ListingFailed("listing.outside", path=shown(path))
+        if not child.is_folder:
+            self.add(Entry(path=path, url=url, size=child.size, version=child.version, checksum=child.checksum))
+            return None
+        check_path(path)
+        self._folders += 1
+        self._keep(path, url)
+        return folder._replace(url=url, path=path)
+
+    def listing(self, source: str, name: str = "", revision: str = "") -> Listing:
+        """Return the result. `name`: by default the last one in the link."""
+        if not self.entries:
+            raise ListingFailed("listing.empty")
+        link = split(self.link)
+        name = name or unquote(folder_of(link.path).rstrip("/"), errors="surrogateescape").rpartition("/")[2]
+        # The folder of a task can't begin with a tilde.
+        name = clean_path(name.lstrip("~") if name.strip(".~") else link.host.strip("[]"))
+        entries = sorted(self.entries, key=lambda entry: entry.path)
+        return Listing(source=source, name=name, entries=entries, revision=revision)
+
+
+def valid_size(size: int | None) -> int | None:
+    return size if size is not None and 0 <= size < MAX_FILE_BYTES else None
+
+
+def check_count(entries: int) -> None:
+    """Raise `ListingFailed` if a listing can't have so many entries."""
+    if entries > MAX_ENTRIES:
+        raise ListingFailed("listing.too_many", most=MAX_ENTRIES)
+
+
+def _enter(folder: _Folder, children: Sequence[Child]) -> _Folder:
+    """Return the folder as its children inherit it. Raises `ListingFailed` in a loop."""
+    names = sum(hash(child.name) for child in children)
+    if names in folder.above:
+        # A large folder is less likely to repeat by chance, and costs more to read again.
+        weight = min(1 + len(children) // 10, MAX_REPEATS // 2)
+        folder = folder._replace(repeats=folder.repeats + weight, loop=folder.loop or folder.path)
+        if folder.repeats > MAX_REPEATS:
+            raise ListingFailed("listing.loop", path=shown(folder.loop))
+    return folder._replace(above=(*folder.above, names))
