@@ -328,7 +328,7 @@ class Copy(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
 
     @property
     def is_passing(self) -> bool:
-        """Whether the files of a task with `deliver_to` are on their way out, or only here because this node downloaded them."""
+        """Whether the files of a task with `deliver_to` are on their way out, or here only because of their download."""
         return self.surplus or (self.original and not (self.delivered or self.job or self.arrived_at))
 
 
@@ -419,6 +419,8 @@ class Task(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw_only=Tr
     """The attempts up to this one have downloaded a version of the file that a user wants replaced; see `ReplaceFile`."""
     expected_files: int = 0
     """The number of tasks that a group must have to be complete; 0 while it is open, see `OpenGroup`."""
+    is_confirmed: bool = False
+    """A group's target has had all its files at once, see `ConfirmGroup`. Afterwards the user may take them away."""
     created_at: int
     updated_at: int
 

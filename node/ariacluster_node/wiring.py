@@ -49,6 +49,7 @@ from ariacluster_node.events.subscriptions import EventHub
 from ariacluster_node.events.webhooks_and_apprise import NotificationSender
 from ariacluster_node.files.copy_keeper import CopyKeeper
 from ariacluster_node.files.copy_scheduler import CopyScheduler
+from ariacluster_node.files.group_completion import GroupCompletion
 from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
@@ -162,7 +163,11 @@ class Wiring:
             self.usage.run,
             self.notifications.run,
         ]
-        return services if self.settings.witness else [*services, self.worker.run, self.copy_keeper.run]
+        return (
+            services
+            if self.settings.witness
+            else [*services, self.worker.run, self.copy_keeper.run, self.group_completion.run]
+        )
 
     def create_app(self, guard: RequestGuard | None = None) -> web.Application:
         """Return the HTTP application with all routes: the API, aria2's RPC, and those for other nodes."""
@@ -170,7 +175,7 @@ class Wiring:
         events_api.add_routes(app, self.event_hub)
         metrics_api.add_routes(app, self.counters, self.event_hub)
         files_api.add_routes(app, self.task_files, self.share_links)
-        peers.add_routes(app, self.documents, self.transfer_server)
+        peers.add_routes(app, self.documents, self.transfer_server, self.task_files)
         lists = TaskLists(self.replica, self.node_status, self.adapters.clock)
         status_reader = StatusReader(self.services, lists, self.contents)
         methods = Aria2Methods(self.services, lists, status_reader, secret=self.settings.rpc_secret)
@@ -317,6 +322,7 @@ class Wiring:
         self.task_files = TaskFiles(
             replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
         )
+        self.group_completion = GroupCompletion(replica, self.task_files)
         self.contents = TaskContents(self.documents, self.task_files)
         self.services = Services(
             peer_addresses=adapters.peer_addresses,

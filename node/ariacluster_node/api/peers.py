@@ -21,6 +21,7 @@ from ariacluster_node.api.services import SERVICES
 from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.files.peer_transfers import TransferServer
+from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
@@ -40,11 +41,12 @@ PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-F
 """Headers that reverse proxies add, and nodes never send."""
 
 DOCUMENTS = web.AppKey("documents", Documents)
+TASK_FILES = web.AppKey("checked_files", TaskFiles)
 TRANSFERS = web.AppKey("transfers", TransferServer)
 
 
-def add_routes(app: web.Application, documents: Documents, transfers: TransferServer) -> None:
-    app[DOCUMENTS], app[TRANSFERS] = documents, transfers
+def add_routes(app: web.Application, documents: Documents, transfers: TransferServer, task_files: TaskFiles) -> None:
+    app[DOCUMENTS], app[TRANSFERS], app[TASK_FILES] = documents, transfers, task_files
     app.add_routes(routes)
 
 
@@ -170,7 +172,7 @@ async def send_digests(request: web.Request) -> web.Response:
 @routes.post(paths.PEER_CHECK)
 async def check_group(request: web.Request) -> web.Response:
     require_member(request)
-    await request.app[SERVICES].task_files.check_group(request.match_info["id"])
+    await request.app[TASK_FILES].check_group(request.match_info["id"])
     return json_response({"message": "checked"})
 
 

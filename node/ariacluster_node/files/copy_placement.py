@@ -1,10 +1,10 @@
 """Where finished files should end up: compare `deliver_to` and `copies` of a task with the folders that have its files."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState
 from ariacluster.domain.task_validation import is_document
-from ariacluster_node.state.cluster_state import INACTIVE
+from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
 from ariacluster_node.state.file_locations import (
@@ -25,8 +25,11 @@ SOURCE_ERROR = "copy.source_error"
 """The message around an error of the sender, which another receiver would get, too."""
 
 
-def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyCommand]:
+def plan(
+    task: Task, folders: Folders, free: Mapping[str, int], ranking: Sequence[str] | None = None
+) -> list[CopyCommand]:
     """Return the next commands for one task. `free`: bytes of disk space by id of the folders whose nodes report no problem.
+    `ranking`: for a file of a group, see `rank_folders`.
 
     A lost folder does not count, so its copy is replaced. If it returns, there is one more copy than requested; that one stays.
     """
@@ -35,10 +38,17 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
     is_delivering = task.delivery_due or task.result is None
     named = target_folders(task, folders) if is_delivering else []
     stored = stored_folders(task, folders)
+    chosen = (
+        None if ranking is None else list(folders) if task.spec.copies == ALL else ranking[: int(task.spec.copies or 0)]
+    )
 
     def is_needed(copy: Copy) -> bool:
-        if task.state in INACTIVE or copy.folder not in folders or (task.result is None and copy.folder in stored):
+        if task.state in INACTIVE or copy.folder not in folders:
             return False
+        if task.result is None and copy.folder in stored:
+            return bool(task.spec.parent)  # the job says that the file stays with its downloader
+        if copy.job is CopyJob.RULE and chosen is not None:
+            return copy.folder in chosen or copy.state is CopyState.STORED
         if copy.job is CopyJob.RULE:
             return task.spec.copies == ALL or len(stored) < int(task.spec.copies or 0)
         return copy.job is CopyJob.USER or not is_delivering or copy.folder in named
@@ -53,17 +63,55 @@ def plan(task: Task, folders: Folders, free: Mapping[str, int]) -> list[CopyComm
         return [WantCopy(task.id, folder, CopyJob.DELIVERY) for folder in unserved]
     if task.delivery_due and is_delivered(task, folders):
         return [FinishDelivery(task.id)]
-    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in _for_rule(task, folders, free, stored)]
+    lacking = _for_rule(task, folders, free, stored) if chosen is None else _for_group(task, chosen, stored)
+    return [WantCopy(task.id, folder, CopyJob.RULE) for folder in lacking]
 
 
-def repair_command(task: Task, folders: Folders, group: Task | None = None) -> Retry | WantCopy | None:
-    """Return the command that brings a failed or missing file to its target, or to that of `group`. None if it is there, or
+def rank_folders(state: ClusterState, group_id: str, folders: Folders, free: Mapping[str, int]) -> list[str] | None:
+    """Return the folders that can keep a whole group, the best first; None if there is no such group.
+
+    After its targets come those that keep most of its files. So the first choice reinforces itself, and every leader
+    makes the same one.
+    """
+    group, files = state.tasks.get(group_id), state.groups.get(group_id)
+    if group is None or files is None:
+        return None
+    # A user may move a completed group away from its target.
+    named = () if group.state is TaskState.COMPLETED else target_folders(group, folders)
+
+    def is_suitable(name: str) -> bool:
+        if name not in files.kept and name not in named:
+            return folders[name].takes_files and free.get(name, -1) >= files.total_bytes
+        is_draining = folders[name].members[0].drain_until is not None
+        return not folders[name].is_lost and (not is_draining or files.stored.get(name) == len(files.ids))
+
+    def rank(name: str) -> tuple[bool, int, int, str]:
+        kept = files.kept.get(name, 0)
+        return name not in named, -kept, -(files.stored if kept else free).get(name, 0), name
+
+    return sorted(filter(is_suitable, folders), key=rank)
+
+
+def _for_group(task: Task, chosen: Sequence[str], stored: set[str]) -> list[str]:
+    """Return the chosen folders that lack the file, or would give it away because they have only downloaded it."""
+
+    def needs_job(copy: Copy | None) -> bool:
+        if copy is None or copy.job or copy.left_out:
+            return copy is None
+        is_passing = copy.state is CopyState.STORED and copy.original and not (copy.delivered or copy.arrived_at)
+        return is_passing or copy.state is CopyState.DAMAGED
+
+    return [folder for folder in chosen if stored and needs_job(task.copy_in(folder))]
+
+
+def repair_command(task: Task, folders: Folders, destinations: Sequence[str] = ()) -> Retry | WantCopy | None:
+    """Return the command that brings a failed or missing file to its target, or to `destinations`. None if it is there, or
     on its way."""
     if task.state is not TaskState.COMPLETED or task.is_dry_run:
         return Retry(task.id) if task.state in INACTIVE else None
     if not copies_with_files(task, folders):
         return Retry(task.id)
-    for folder in required_folders(group or task, folders):
+    for folder in destinations or required_folders(task, folders):
         if (copy := task.copy_in(folder)) is None or (copy.state is CopyState.DAMAGED and not copy.job):
             return WantCopy(
                 task.id, folder, CopyJob.DELIVERY if folder in target_folders(task, folders) else CopyJob.USER

@@ -97,7 +97,10 @@ class CopyResources:
         """Return the jobs, and those that the leader is about to add, deliveries first."""
         jobs = {copy.folder: copy for copy in task.copies if copy.job}
         with suppress(Exception):  # the leader reports a fault in one task's plan; it must not end a list of all tasks
-            for one in copy_placement.plan(task, self._folders, self._free) if task.id in self._state.watched else ():
+            ranking = copy_placement.rank_folders(self._state, task.spec.parent, self._folders, self._free)
+            for one in (
+                copy_placement.plan(task, self._folders, self._free, ranking) if task.id in self._state.watched else ()
+            ):
                 if isinstance(one, WantCopy):
                     jobs.setdefault(one.folder, Copy(folder=one.folder, job=one.job))
         ordered = sorted(jobs.values(), key=lambda copy: copy.job is not CopyJob.DELIVERY)

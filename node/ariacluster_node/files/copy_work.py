@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, NotFound, NotReady, Unavailable
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.file_names import portable_name
 from ariacluster.domain.member import Member
-from ariacluster.domain.name_conflicts import naming_of
+from ariacluster.domain.name_conflicts import Naming, naming_of
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task
 from ariacluster.messages import message, shorten
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
@@ -168,6 +169,12 @@ class CopyWork:
         if manifest:
             if not (findings := await self._files.check(manifest.id)).faults:  # a repair may be tried very often
                 findings = await self._files.check(manifest.id, depth)
+            if task.spec.listed:
+                manifest = replace(manifest, naming=replace(self._naming(task, copy), overwrites=False))
+                file = manifest.files[0]
+                if not findings.faults and file.path.rpartition("/")[2] not in (file.name, portable_name(file.name)):
+                    await self._files.restore_name(manifest, self._naming(task, copy))
+                    findings = await self._files.check(manifest.id)
             await self._report(task, findings, arrived=not findings.faults)
             if away := next((fault for fault in findings.faults.values() if isinstance(fault, Unavailable)), None):
                 raise away
@@ -182,7 +189,7 @@ class CopyWork:
         task = await self._still_wanted(task, fetched, is_new=manifest is None)
         assert task.result is not None
         self._unpublished[task.id] = fetched
-        naming = naming_of(task, is_destination=copy.job is CopyJob.DELIVERY)
+        naming = self._naming(task, copy)
         new = Manifest(
             id=task.result.manifest, task=task.id, attempt=task.result.attempt, dir=task.spec.dir, naming=naming
         )
@@ -193,6 +200,10 @@ class CopyWork:
             await self.check(self._current(task.id), depth, arrived=True)
             return
         await self._report(self._current(task.id), Findings(dict(enumerate(manifest.files, 1)), {}, []), arrived=True)
+
+    def _naming(self, task: Task, copy: Copy) -> Naming:
+        group = self._replica.state.tasks.get(task.spec.parent)
+        return naming_of(task, group, is_destination=copy.job is CopyJob.DELIVERY)
 
     async def adopt(self, task: Task) -> None:
         """Make the files of one of `Task.kept_manifests` this folder's copy, if they have the bytes of the task's result."""

@@ -80,6 +80,8 @@ class GroupFiles:
         self.total_bytes = self.downloaded_bytes = self.unsized_count = 0
         self.stored: dict[str, int] = {}
         """The number of intact copies in each folder."""
+        self.kept: dict[str, int] = {}
+        """The number of files that each folder keeps or is getting, without those that only pass through it."""
 
     def add(self, task: Task) -> None:
         self.ids[task.seq] = task.id
@@ -104,6 +106,8 @@ class GroupFiles:
         for copy in task.copies:
             if copy.state is CopyState.STORED:
                 _count(self.stored, copy.folder, sign)
+            if not copy.is_passing:
+                _count(self.kept, copy.folder, sign)
 
 
 class ClusterState:

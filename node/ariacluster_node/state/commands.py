@@ -65,6 +65,13 @@ class CloseGroup(msgspec.Struct, frozen=True, tag="close_group"):
     min_files: int = 1
 
 
+class ConfirmGroup(msgspec.Struct, frozen=True, tag="confirm_group"):
+    """Complete a group whose targets have just checked all its files. Refused if they have reported one as missing."""
+
+    task: str
+    attempt: int
+
+
 class AbandonGroup(msgspec.Struct, frozen=True, tag="abandon_group"):
     """Fail a group whose files nobody adds any more."""
 
@@ -413,7 +420,7 @@ class FinishDelivery(msgspec.Struct, frozen=True, tag="finish_delivery"):
 
 
 class LoseFiles(msgspec.Struct, frozen=True, tag="lose_files"):
-    """Fail the attempt, if no copy is left to deliver."""
+    """Fail the attempt, if no copy is left to deliver, or the file keeps disappearing before its group is whole."""
 
     task: str
 
@@ -668,7 +675,7 @@ TaskCommand = (
 )  # fmt: skip
 """Commands that change one task."""
 
-GroupCommand = OpenGroup | CloseGroup | AbandonGroup
+GroupCommand = OpenGroup | CloseGroup | ConfirmGroup | AbandonGroup
 """Commands that apply only to a group."""
 
 MemberCommand = (

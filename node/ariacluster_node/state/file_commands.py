@@ -292,6 +292,9 @@ def _drop_copy(state: ClusterState, task: Task, command: DropCopy, at: int) -> O
 
 
 def _lose_files(state: ClusterState, task: Task, _command: LoseFiles, at: int) -> Outcome:
+    group = state.tasks.get(task.spec.parent)
+    if group and group.state is TaskState.DELIVERING and task.state is TaskState.COMPLETED:
+        return _fail_delivery(state, task, 0, "failure.taken_away", at, is_final=True)
     if not has_nothing_to_deliver(task, folders_of(state.members)):
         return _OUTDATED
     # A target that has had the files once must not get them again.

@@ -13,6 +13,7 @@ from ariacluster_node.state.cluster_state import ClusterState, GroupFiles
 from ariacluster_node.state.commands import (
     AbandonGroup,
     CloseGroup,
+    ConfirmGroup,
     Edit,
     OpenGroup,
     Outcome,
@@ -22,6 +23,7 @@ from ariacluster_node.state.commands import (
     RevokeLinks,
     Submit,
 )
+from ariacluster_node.state.file_locations import folders_of, required_folders
 
 INTERRUPTED = "group.interrupted"
 """The reason of a group that was left open."""
@@ -51,6 +53,25 @@ def has_all_tasks(group: Task, files: GroupFiles) -> bool:
     return 0 < group.expected_files <= len(files.ids)
 
 
+def awaits_confirmation(state: ClusterState, group: Task) -> bool:
+    """Return whether all files of the group are completed, but the group is not."""
+    files = state.groups.get(group.id) if group.is_group and group.state is TaskState.DELIVERING else None
+    return files is not None and files.states[TaskState.COMPLETED] == len(files.ids)
+
+
+def destinations_of(state: ClusterState, group: Task) -> list[str]:
+    """Return the folders that must have all files of the group: its targets, or else the one that has the most."""
+    folders, stored = folders_of(state.members), state.groups[group.id].stored
+    best_first = sorted(folders, key=lambda folder: (folders[folder].is_lost, -stored.get(folder, 0)))
+    return required_folders(group, folders) or best_first[:1]
+
+
+def is_whole(state: ClusterState, group: Task) -> bool:
+    """Return whether the destinations have all files of the group, as far as they have reported."""
+    files = state.groups[group.id]
+    return {files.stored.get(folder) for folder in destinations_of(state, group)} == {len(files.ids)}
+
+
 def update_groups(state: ClusterState, at: int, *, with_events: bool) -> None:
     """Update the groups that the current proposal has touched."""
     removed_files: dict[str, int] = {}
@@ -73,6 +94,8 @@ def _update(state: ClusterState, group: Task, removed_files: int, at: int, with_
         return
     expected = group.expected_files and max(1, group.expected_files - removed_files)
     updated = replace(group, expected_files=expected, size=min(files.total_bytes, 2**62))
+    if files.states[TaskState.COMPLETED] < len(files.ids):
+        updated = replace(updated, is_confirmed=False)
     new_state, reason = _state_of(updated, files)
     if (updated := replace(updated, state=new_state, reason=reason)) != group:
         state.put(replace(updated, updated_at=at))
@@ -94,14 +117,13 @@ def _state_of(group: Task, files: GroupFiles) -> tuple[TaskState, str]:
         return TaskState.CANCELED, ""
     if states[TaskState.FAILED]:
         return TaskState.FAILED, message("group.failed", failed=states[TaskState.FAILED], total=count)
-    is_whole = group.state is TaskState.COMPLETED or count in files.stored.values()
-    return TaskState.COMPLETED if is_whole else TaskState.DELIVERING, ""
+    return TaskState.COMPLETED if group.is_confirmed else TaskState.DELIVERING, ""
 
 
 def _open(state: ClusterState, group: Task, command: OpenGroup, at: int) -> Outcome:
     if command.attempt != group.attempt + 1:
         return CHANGED
-    state.put(replace(group, attempt=command.attempt, expected_files=0, reason="", updated_at=at))
+    state.put(replace(group, attempt=command.attempt, expected_files=0, reason="", is_confirmed=False, updated_at=at))
     return None
 
 
@@ -110,6 +132,13 @@ def _close(state: ClusterState, group: Task, command: CloseGroup, at: int) -> Ou
     if command.attempt != group.attempt or count < command.min_files:
         return CHANGED
     state.put(replace(group, expected_files=count, updated_at=at))
+    return None
+
+
+def _confirm(state: ClusterState, group: Task, command: ConfirmGroup, _at: int) -> Outcome:
+    if command.attempt != group.attempt or not (awaits_confirmation(state, group) and is_whole(state, group)):
+        return CHANGED
+    state.put(replace(group, is_confirmed=True))
     return None
 
 
@@ -140,6 +169,7 @@ def _remove(state: ClusterState, group: Task, _command: Remove, _at: int) -> Out
 HANDLERS: dict[type, Callable[[ClusterState, Task, Any, int], Outcome]] = {
     OpenGroup: _open,
     CloseGroup: _close,
+    ConfirmGroup: _confirm,
     AbandonGroup: _abandon,
     Edit: _edit,
     Remove: _remove,

@@ -145,6 +145,13 @@ class FinishedDownloads:
         """Return the paths that the files are to get below their `dir`."""
         return _names_of(request, self._files_of(request))
 
+    def compare(self, request: PublishRequest) -> None:
+        """Compare the download with the file that has its name, so that its batch doesn't have to wait for that."""
+        staged = self._folder.of_task(request.task_id) / DATA / self._files_of(request)[0].path
+        self._publisher.find_identical(
+            request.task_id, request.attempt, staged, os.path.join(request.dir, request.name)
+        )
+
     async def copy_to_disk(self, request: PublishRequest) -> None:
         """Copy the files to the disk of their `dir`, if that is another one or can't link a seed. Raises `Unavailable`."""
         task_id, data = request.task_id, self._folder.of_task(request.task_id) / DATA
@@ -183,7 +190,7 @@ class FinishedDownloads:
                 results[request.task_id] = one
             else:
                 results[request.task_id] = attempt("storage.cannot_publish", self._plan, request, *one, reserved)
-        pending = [one for one in results.values() if isinstance(one, Manifest) and one.moves]
+        pending = [one for one in results.values() if isinstance(one, Manifest) and (one.moves or not one.stamp)]
         published = attempt("storage.cannot_write", self._publisher.publish_all, pending)
         for index, manifest in enumerate(pending):
             results[manifest.task] = published if isinstance(published, Unavailable) else published[index]

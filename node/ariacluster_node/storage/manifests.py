@@ -61,6 +61,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     The other fields describe it in this folder. `path`: below the download folder. `claim`: when it got that path; the latest
     claim owns a path, and 0 owns none. `fingerprint` and `mismatch`: the file's status when it was last found intact, and
     changed. `is_doubted`: its fingerprint changed before it was hashed, so the digests may be those of an edited file.
+    `is_borrowed`: it was there already, so it is never deleted. If it is another manifest's, both have the same claim.
     """
 
     name: str
@@ -73,6 +74,7 @@ class ManifestFile(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, kw
     fingerprint: str = ""
     mismatch: str = ""
     is_doubted: bool = False
+    is_borrowed: bool = False
 
     @property
     def is_hashed(self) -> bool:
@@ -205,6 +207,10 @@ class Manifests:
         }
 
     def owner_of(self, path: str) -> Owner | None:
+        return next(iter(self.owners_of(path)), None)
+
+    def owners_of(self, path: str) -> list[Owner]:
+        """Return the files with the latest claim to the path. Those that are borrowed or retired come last."""
         rows = self._query(
             "SELECT m.data, number, f.data FROM files f JOIN manifests m USING (id) "
             "WHERE path IN (?, ?) AND claim ORDER BY claim DESC",
@@ -212,7 +218,9 @@ class Manifests:
             path.lower(),
         )
         owners = (Owner(_decode_head(head), number, _decode_file(file)) for head, number, file in rows)
-        return next((owner for owner in owners if owner.file.path == path or owner.head.ignores_case), None)
+        found = [owner for owner in owners if owner.file.path == path or owner.head.ignores_case]
+        latest = (owner for owner in found if owner.file.claim == found[0].file.claim)
+        return sorted(latest, key=lambda owner: (not owner.head.task, owner.file.is_borrowed))
 
     def note(self, manifest_id: str, number: int, seen: ManifestFile, **findings: Any) -> None:
         """Change fields of a file in the index only, unless it is no longer as it was `seen`."""

@@ -9,6 +9,7 @@ import functools
 import itertools
 import os
 import stat
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -16,15 +17,17 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from ariacluster.domain.errors import InvalidInput, Unavailable
+from ariacluster.domain.errors import InvalidInput, NotFound, Unavailable
 from ariacluster.domain.file_names import STAGING, distinct_paths, numbered, portable_name, portable_paths, split_path
-from ariacluster.domain.name_conflicts import NAME_TAKEN, Naming
+from ariacluster.domain.name_conflicts import NAME_TAKEN, OTHER_CONTENT, Naming
 from ariacluster_node.storage.download_folder import DownloadFolder, as_unavailable
+from ariacluster_node.storage.interface import BLOCK_BYTES
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests, Move, without_claims
 from ariacluster_node.storage.safe_paths import (
     fingerprint_of,
     is_unchanged,
     missing_folders,
+    open_regular,
     parts_of,
     remove,
     set_owner,
@@ -39,6 +42,12 @@ _NO_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS, errno.E
 _BAD_NAME = {errno.EINVAL, errno.ENOENT, errno.EILSEQ}
 """Errors of file systems that refuse a name."""
 
+MADE_FOR_GROUP = "group"
+"""The owner of folders that were created for the files of a group."""
+
+MAX_COMPARISONS = 256
+"""Results that are remembered, because comparing a large file takes minutes."""
+
 _ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 
 
@@ -50,6 +59,9 @@ class Publisher:
         self._folder = folder
         self._manifests = manifests
         self._ignores_case = functools.cache(lambda disk: os.path.exists(disk + STAGING.upper()))
+        self._compared: dict[tuple[str, int, str], bool] = {}
+        self.folders_lock = threading.Lock()
+        """Keeps a folder from being removed as empty between its creation and its first file."""
 
     def plan(self, manifest: Manifest, staged: Mapping[int, Path], scratch: Path, reserved: set[str]) -> Manifest:
         """Return the manifest with paths and renames for the `staged` files, by number. One that has paths already gets these
@@ -63,7 +75,9 @@ class Publisher:
         """By the target of a rename: the rest of each file's path."""
         if any(file.path for file in files):
             units = {files[number - 1].path: {number: ""} for number in staged}
-            manifest = replace(manifest, naming=Naming(added_at=manifest.naming.added_at))  # a repair displaces nothing
+            # A repair displaces nothing.
+            naming = replace(manifest.naming, overwrites=False, merges=False, renames=not manifest.naming.is_exact)
+            manifest = replace(manifest, naming=naming)
         else:
             if dir and not (self._root / dir).is_dir():
                 [dir] = local_paths([dir], scratch)
@@ -81,6 +95,12 @@ class Publisher:
         for wanted, rests in units.items():
             tree = scratch / f"tree-{min(rests)}" if any(rests.values()) else None
             replaces = "" if tree or wanted in reserved else self._replaceable(wanted, manifest)
+            may_exist = manifest.naming.is_exact and not (replaces or tree or wanted in reserved)
+            if may_exist and (same := self.find_identical(manifest.task, manifest.attempt, staged[min(rests)], wanted)):
+                if borrowed := self._borrowed(files[min(rests) - 1], wanted, same):
+                    files[min(rests) - 1] = borrowed
+                    continue
+                replaces = fingerprint_of(same)
             target = wanted if replaces else self._free_path(wanted, reserved, manifest.naming)
             reserved.add(target)
             if tree:
@@ -90,7 +110,12 @@ class Publisher:
                 status = staged[number].lstat()
                 _checked(target + rest)
                 files[number - 1] = replace(
-                    files[number - 1], modified=status.st_mtime_ns, path=target + rest, claim=claim, fingerprint=""
+                    files[number - 1],
+                    modified=status.st_mtime_ns,
+                    path=target + rest,
+                    claim=claim,
+                    fingerprint="",
+                    is_borrowed=False,
                 )
             sources = {number: self._relative(staged[number]) for number in rests}
             moves.append(Move(target, sources, wanted, self._relative(tree) if tree else "", replaces))
@@ -103,6 +128,32 @@ class Publisher:
             ignores_case=self._ignores_case(os.fspath(scratch).rpartition(STAGING)[0]),
         )
 
+    def find_identical(self, task_id: str, attempt: int, staged: Path, path: str) -> os.stat_result | None:
+        """Return the status of the file at `path` if it has the bytes of the `staged` file of this attempt."""
+        if not os.path.lexists(self._root / path):
+            return None
+        with suppress(FileNotFoundError, NotFound), open(open_regular(self._root, _checked(path)), "rb") as existing:
+            status = os.fstat(existing.fileno())
+            if (is_same := self._compared.get(key := (task_id, attempt, fingerprint_of(status)))) is None:
+                is_same = status.st_size == staged.lstat().st_size
+                with staged.open("rb") as new:
+                    while is_same and (block := new.read(BLOCK_BYTES)):
+                        is_same = block == existing.read(BLOCK_BYTES)
+                if status.st_size > BLOCK_BYTES:
+                    self._compared = dict([*self._compared.items(), (key, is_same)][-MAX_COMPARISONS:])
+            return status if is_same and fingerprint_of(os.fstat(existing.fileno())) == key[2] else None
+        return None
+
+    def _borrowed(self, file: ManifestFile, path: str, status: os.stat_result) -> ManifestFile | None:
+        """Return the file as the identical one at `path`. None if a removed task has written that, which makes it ours."""
+        owner, claim = self._manifests.owner_of(path), self._manifests.next_stamp()
+        if owner and is_unchanged(status, owner.file.size, owner.file.modified):
+            if not (owner.head.task or owner.file.is_borrowed):
+                return None
+            claim = owner.file.claim
+        found = replace(file, modified=status.st_mtime_ns, fingerprint=fingerprint_of(status))
+        return replace(found, path=path, claim=claim, is_borrowed=True)
+
     def publish_all(self, planned: Sequence[Manifest]) -> list[Manifest | Unavailable]:
         """Run the renames of a batch, one step at a time for all, to share the fsyncs. A manifest may be one that an earlier
         try has left unfinished. Names are final only in the results. Raises `Unavailable` if all fail."""
@@ -110,7 +161,8 @@ class Publisher:
             self._manifests.save(planned)  # also for a later try: its fsync may have failed
             changed: set[Path] = set()
             prepare = functools.cache(functools.partial(self._prepare, changed))  # most go to the same folder
-            results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
+            with self.folders_lock:
+                results = [attempt("storage.cannot_publish", self._run, manifest, prepare) for manifest in planned]
             for folder in changed:
                 with suppress(FileNotFoundError):  # somebody has taken it away already
                     sync_path(folder)
@@ -133,16 +185,18 @@ class Publisher:
         else:
             self._manifests.forget([manifest.id])
 
-    def _prepare(self, changed: set[Path], dir: str) -> "_Permissions | None":
+    def _prepare(self, changed: set[Path], dir: str, is_for_group: bool) -> "_Permissions | None":
         """Create a destination, and return what its files inherit. Add the folders that must be synced to `changed`."""
         self._folder.check_disk(dir)
         made = missing_folders(self._root, dir)  # a symlink may have appeared
         for path in made:
             (self._root / path).mkdir(exist_ok=True)
+            if is_for_group:
+                set_owner(self._root / path, MADE_FOR_GROUP)
         changed.update(self._root / path for path in (dir, *(one.rpartition("/")[0] for one in made)))
         return _Permissions.of(self._root / dir, self._root)
 
-    def _run(self, manifest: Manifest, prepare: Callable[[str], "_Permissions | None"]) -> Manifest:
+    def _run(self, manifest: Manifest, prepare: Callable[[str, bool], "_Permissions | None"]) -> Manifest:
         """Return the finished manifest."""
         if manifest.stamp:  # its staged files may seem to be gone, because their disk is
             self._folder.check_disk(manifest.dir)
@@ -152,7 +206,7 @@ class Publisher:
                 is_retry, is_pending = bool(manifest.stamp), self._is_pending(move)
                 if not (is_retry or is_pending):
                     raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), min(move.staged.values()))
-                permissions = prepare(_checked(move.target).rpartition("/")[0])
+                permissions = prepare(_checked(move.target).rpartition("/")[0], manifest.naming.group_depth is not None)
                 if is_retry and self._has_appeared(move):  # it gets no fingerprint: a user may have edited it since
                     if is_pending:
                         self._staged(min(move.staged.values())).unlink()
@@ -193,12 +247,17 @@ class Publisher:
     def _replaceable(self, path: str, manifest: Manifest) -> str:
         """Return the fingerprint of the file at `path` if the manifest's may overwrite it; else empty. It must be as the last
         check has found it, see `StoredFiles.check_in_the_way`."""
-        if not manifest.naming.overwrites or (owner := self._manifests.owner_of(path)) is None:
+        naming = manifest.naming
+        may_replace = (naming.may_replace or naming.is_exact) and os.path.lexists(self._root / path)
+        if not may_replace or (owner := self._manifests.owner_of(path)) is None:
             return ""
         head, _, file = owner
         is_late = not manifest.downloader and head.naming.added_at > manifest.naming.added_at
-        # Another attempt of the same task may be the one that has completed it.
-        if is_late or head.task == manifest.task or file.is_doubted:
+        # Another attempt of the same task may be the one that has completed it, unless this is a copy of the result.
+        is_obsolete = head.attempt <= naming.outdated_attempt or (
+            naming.is_exact and not (manifest.downloader or file.is_borrowed)
+        )
+        if file.is_doubted or not (is_obsolete if head.task == manifest.task else naming.overwrites and not is_late):
             return ""
         with suppress(FileNotFoundError, NotADirectoryError):
             status = os.lstat(self._root / path)
@@ -272,7 +331,7 @@ class Publisher:
         paths = (folder + slash + one for one in names if one != STAGING)
         path = next(one for one in paths if one not in reserved and not os.path.lexists(self._root / one))
         if path != wanted and not naming.renames:
-            raise Unavailable(NAME_TAKEN, path=wanted)
+            raise Unavailable(OTHER_CONTENT if naming.is_exact else NAME_TAKEN, path=wanted)
         return path
 
 

@@ -126,6 +126,12 @@ def set_owner(path: Path, manifest_id: str) -> None:
         os.setxattr(path, _OWNER, manifest_id.encode(), follow_symlinks=False)
 
 
+def has_owner(path: Path, owner: str) -> bool:
+    with suppress(OSError, AttributeError):
+        return os.getxattr(path, _OWNER, follow_symlinks=False) == owner.encode()
+    return False
+
+
 def has_other_owner(descriptor: int, *manifest_ids: str) -> bool:
     with suppress(OSError, AttributeError):
         return os.getxattr(descriptor, _OWNER) not in map(str.encode, manifest_ids)

@@ -117,7 +117,11 @@ class LocalDownloadStorage:
         await in_thread("storage.cannot_write", arrange)
 
     async def sync(self, request: PublishRequest) -> None:
-        if await self._sync(request) and request.naming.overwrites:
+        if not await self._sync(request):
+            return
+        if request.naming.is_exact:
+            await in_thread("storage.cannot_read", self._finished.compare, request)
+        if request.naming.may_replace:
             names = await in_thread("storage.cannot_read", self._finished.names_of, request)
             await self.files.check_in_the_way(request.dir, names)
 

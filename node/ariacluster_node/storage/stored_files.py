@@ -24,14 +24,16 @@ from msgspec.structs import replace
 
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
+from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
 from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Listing
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
-from ariacluster_node.storage.publisher import Publisher
+from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher
 from ariacluster_node.storage.safe_paths import (
     DATA,
     fingerprint_of,
     has_other_owner,
+    has_owner,
     is_unchanged,
     missing_folders,
     open_parent,
@@ -39,7 +41,7 @@ from ariacluster_node.storage.safe_paths import (
     remove,
     sync_path,
 )
-from ariacluster_node.storage.transfer import block_digests
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
 
 T = TypeVar("T")
 
@@ -423,6 +425,8 @@ class StoredFiles:
                 raise NotReady("file_error.old_proof")
             # Under the lock, this node publishes nothing at the path between the check and the deletion.
             with self._manifests.current():
+                if entry.is_borrowed or self._is_lent(manifest, entry, proof):
+                    continue
                 try:
                     with closing(self.open_now(manifest_id, number)) as file:
                         if has_other_owner(file.descriptor, manifest.id, manifest.former_id):
@@ -435,14 +439,27 @@ class StoredFiles:
                     if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
                         continue
             folders.add(PurePosixPath(entry.path).parent)
-        depth = len(PurePosixPath(manifest.dir).parts)
+        group_depth = manifest.naming.group_depth
+        depth = len(PurePosixPath(manifest.dir).parts) if group_depth is None else group_depth
+
+        def is_own(folder: PurePosixPath) -> bool:
+            return len(folder.parts) > depth or (
+                group_depth is not None and has_owner(self._root / folder, MADE_FOR_GROUP)
+            )
+
         for folder in sorted(folders, key=lambda path: len(path.parts), reverse=True):
-            while len(folder.parts) > depth and _remove_empty(self._root, folder):
-                folder = folder.parent
+            with self._publisher.folders_lock:
+                while is_own(folder) and _remove_empty(self._root, folder):
+                    folder = folder.parent
             with suppress(FileNotFoundError):
                 if (self._root / folder).is_dir():
                     sync_path(self._root / folder)
         return kept
+
+    def _is_lent(self, manifest: Manifest, entry: ManifestFile, proof: Proof | None) -> bool:
+        """Return whether a manifest that stays has borrowed the file. Without `proof`, all those of its own task go."""
+        borrowers = (one.head.task for one in self._manifests.owners_of(entry.path) if one.file.is_borrowed)
+        return any(task and (proof or task != manifest.task) for task in borrowers)
 
     def _unlink(self, file: StoredFile, proof: Proof | None) -> bool:
         entry = file.entry
@@ -506,12 +523,30 @@ class StoredFiles:
             staged = {n: incoming / str(n) for n in range(1, len(files) + 1) if numbers is None or n in numbers}
             for number in staged:
                 files[number - 1] = replace(files[number - 1], digests=listing.files[number - 1].digests, mismatch="")
-            arrived = replace(known, files=tuple(files), downloader="")
+            if manifest.naming.is_exact:  # it may have got a number when it was only passing through
+                files = [replace(file, path="") for file in files]
+            arrived = replace(known, files=tuple(files), downloader="", naming=manifest.naming)
             return self._publisher.finish(self._publisher.plan(arrived, staged, incoming, set()))
 
-        if numbers is None and manifest.naming.overwrites:
+        if numbers is None and manifest.naming.may_replace:
             await self.check_in_the_way(manifest.dir, [file.path for file in listing.files])
         return await in_thread("storage.cannot_publish", publish)
+
+    async def restore_name(self, manifest: Manifest, naming: Naming) -> None:
+        """Give the only file of a manifest its exact name, in place of the numbered one that was good enough for passing
+        through. It is published again, so that a crash loses nothing."""
+        incoming = await self.incoming_folder(manifest.task, manifest.dir)
+        with closing(await self.open(manifest.id, 1)) as old:
+            entry = old.entry
+            unnamed = replace(manifest, files=(replace(entry, path=""),), naming=naming, downloader="")
+            listing = Listing(files=(whole_file(entry.path, entry.size, entry.modified, entry.digests),))
+            await Transfer(FolderSource(self._root, listing), IncomingFiles(incoming)).run()
+
+            def publish() -> None:
+                self._publisher.finish(self._publisher.plan(unnamed, {1: incoming / "1"}, incoming, set()))
+                self._unlink(old, None)
+
+            await in_thread("storage.cannot_publish", publish)
 
     async def incoming_tasks(self) -> list[str]:
         """Return the tasks of which files have begun to arrive."""
