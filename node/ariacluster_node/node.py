@@ -35,6 +35,7 @@ from ariacluster_node.gateway.origin_probe import HttpOriginProbe
 from ariacluster_node.gateway.proxies import ProxySettings
 from ariacluster_node.gateway.resolver import Resolver
 from ariacluster_node.raft.consensus import PySyncObjConsensus
+from ariacluster_node.sources.lister import SourceLister
 from ariacluster_node.state.commands import COMMAND_VERSION
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.system import lifecycle, listening_sockets, logind, logs, webapp_process
@@ -268,6 +269,7 @@ class Node:
             peer_addresses=self._peer_addresses,
             peer_tls=self._peer_tls,
             discovery=discovery if settings.mdns else None,
+            lister=SourceLister(self._network, self._clock),
             origin_probe=HttpOriginProbe(self._network, self._clock),
             notification_sender=AppriseSender(allow_local=settings.allow_local),
             cluster_key=lambda: self._cluster_key,

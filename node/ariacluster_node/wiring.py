@@ -4,6 +4,7 @@ The node passes the real network, aria2 and disks as `Adapters`; tests pass fake
 """
 
 import asyncio
+import os
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
@@ -54,9 +55,12 @@ from ariacluster_node.files.peer_transfers import Bandwidth, TransferServer
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import TaskFiles
 from ariacluster_node.gateway.origin_probe import OriginProbe
+from ariacluster_node.groups.planning import Planner
+from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
 from ariacluster_node.scheduler.loop import TaskScheduler
+from ariacluster_node.sources.interface import Lister
 from ariacluster_node.standalone.service import Standalone
 from ariacluster_node.state.credential_encryption import CredentialStore
 from ariacluster_node.state.replica import Replica
@@ -108,6 +112,7 @@ class Adapters:
     peer_tls: PeerTls
     discovery: Discovery | None
     origin_probe: OriginProbe
+    lister: Lister
     notification_sender: NotificationSender
     cluster_key: Callable[[], bytes | None]
     """Returns None until the node has joined a cluster."""
@@ -160,6 +165,7 @@ class Wiring:
             self.lost_node_monitor.run,
             self.heartbeats.run,
             self.documents.run,
+            self.groups.run,
             self.usage.run,
             self.notifications.run,
         ]
@@ -324,7 +330,20 @@ class Wiring:
         )
         self.group_completion = GroupCompletion(replica, self.task_files)
         self.contents = TaskContents(self.documents, self.task_files)
+        self.groups = Groups(
+            replica=replica,
+            local_node=local_node,
+            node_status=node_status,
+            credentials=self.credentials,
+            submissions=self.submissions,
+            task_actions=task_actions,
+            lister=adapters.lister,
+            planner=Planner(replica, self.submissions, self.credentials, self.task_files, adapters.origin_probe),
+            localhost_links=localhost_links,
+            default_hub=os.environ.get("HF_ENDPOINT", ""),
+        )
         self.services = Services(
+            groups=self.groups,
             peer_addresses=adapters.peer_addresses,
             owner_token=owner_token,
             authenticator=authenticator,

@@ -30,6 +30,7 @@ from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.wiring import Adapters, Wiring
 from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.lister import FakeLister
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -136,6 +137,7 @@ class Node(Wiring):
             peer_tls=PeerTls(identity_of("unused")),
             peer_addresses=PeerAddresses(),
             discovery=None,
+            lister=FakeLister(),
             origin_probe=FakeOriginProbe(dict(machine.cluster.probes)),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),

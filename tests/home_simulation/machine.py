@@ -28,6 +28,7 @@ from ariacluster_node.wiring import Adapters, Wiring
 from tests.file_simulation.loop import PROCESS
 from tests.support.control_file import control_file
 from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.lister import FakeLister
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -155,6 +156,7 @@ class HomeNode(Node):
             peer_tls=PeerTls(identity_of(machine.id)),
             peer_addresses=self._peer_addresses,
             discovery=None,
+            lister=FakeLister(),
             origin_probe=FakeOriginProbe(),
             notification_sender=FakeNotificationSender(),
             cluster_key=lambda: bytes.fromhex(WELCOME.key),

@@ -15,6 +15,7 @@ from ariacluster_node.api import (
     client_limits,
     clients,
     cluster,
+    groups,
     health,
     history,
     lock,
@@ -57,7 +58,7 @@ def make_app(services: Services, *, guard: RequestGuard | None = None) -> web.Ap
     client_limits.add_to(app)
     authorization.add_to(app)
     app.on_response_prepare.append(_add_headers)
-    for module in (tasks, nodes, settings, clients, cluster, lock, history, openapi, health):
+    for module in (tasks, groups, nodes, settings, clients, cluster, lock, history, openapi, health):
         app.add_routes(module.routes)
     app.router.add_get("/", start_page)
     return app

@@ -15,6 +15,7 @@ from ariacluster_node.cluster.status import ClusterStatus
 from ariacluster_node.cluster_settings import SettingsService
 from ariacluster_node.events.history_query import HistoryService
 from ariacluster_node.events.notifications import Notifications
+from ariacluster_node.groups.service import Groups
 from ariacluster_node.lock.authentication import Authenticator
 from ariacluster_node.lock.service import LockService
 from ariacluster_node.state.replica import Replica
@@ -45,6 +46,7 @@ class Services:
     history: HistoryService
     task_query: TaskQuery
     submissions: Submissions
+    groups: Groups
     bulk_actions: BulkActions
     live_details: LiveDetails
     leadership: LeadershipTransfer

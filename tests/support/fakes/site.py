@@ -33,6 +33,7 @@ from tests.support.fakes.consensus import FakeCluster, FakeConsensus
 from tests.support.fakes.discovery import FakeDiscovery, FakeMulticast
 from tests.support.fakes.download_storage import FakeDownloadStorage
 from tests.support.fakes.downloader import FakeDownloader
+from tests.support.fakes.lister import FakeLister
 from tests.support.fakes.machine import FakeMachine
 from tests.support.fakes.notification_sender import FakeNotificationSender
 from tests.support.fakes.origin_probe import FakeOriginProbe
@@ -112,6 +113,7 @@ class SiteNode(Wiring):
             peer_tls=PeerTls(identity_of(me.id)),
             peer_addresses=PeerAddresses(),
             discovery=self.discovery,
+            lister=FakeLister(),
             origin_probe=self.origin_probe,
             notification_sender=site.notification_sender,
             cluster_key=self._key,

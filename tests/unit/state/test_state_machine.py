@@ -24,12 +24,15 @@ from ariacluster.domain.task import (
 )
 from ariacluster.messages import message, to_text
 from ariacluster.protocol.resources import DayUsage
+from ariacluster_node.state import group_commands
 from ariacluster_node.state.cluster_state import DROP_BATCH, MAX_REMOVED_IDS, ClusterState
 from ariacluster_node.state.commands import (
+    AbandonGroup,
     Admit,
     Assign,
     Cancel,
     CancelCopy,
+    CloseGroup,
     Command,
     Complete,
     CompleteEarlier,
@@ -52,6 +55,7 @@ from ariacluster_node.state.commands import (
     MarkNotified,
     MergeInto,
     Move,
+    OpenGroup,
     Pause,
     Proposal,
     RecordDocument,
@@ -391,7 +395,7 @@ EVERY = [
     SetQueuePosition("t", 5), Remove("t"), RevokeLinks("t"), RecordShare("t", 5), Dismiss("t"), UseOrigin("t", 1, ""),
     Verify("t"), WantCopy("t", "a", CopyJob.USER), CancelCopy("t", "a", CopyJob.USER), DropCopy("t", "a", ("b",)),
     ReportCopy(task="t", folder="a", manifest="", expected=0, state=CopyState.STORED), FinishDelivery("t"), LoseFiles("t"),
-    SetFolder("a", "f", False),
+    SetFolder("a", "f", False), OpenGroup("t", 1), CloseGroup("t", 0), AbandonGroup("t", 0),
     Register(ANN), Unregister("a"), ImportMember(BOB), MarkLost("a", 5), ReleaseVote("a"), Drain("a", 5),
     Undrain("a"),
     RecordLeader("a", 7), SetNodeLimits("a", NodeLimits(slots=1)), UpdateSettings(ClusterSettings(min_free=5)),
@@ -404,7 +408,7 @@ EVERY = [
 
 
 def test_command_list_is_complete() -> None:
-    assert {type(command) for command in EVERY} == {*HANDLERS, *TASK_HANDLERS}
+    assert {type(command) for command in EVERY} == {*HANDLERS, *TASK_HANDLERS, *group_commands.HANDLERS}
 
 
 @pytest.mark.parametrize("command", EVERY, ids=lambda command: type(command).__name__)

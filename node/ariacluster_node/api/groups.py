@@ -1,0 +1,86 @@
+"""Handlers that add and synchronize groups. Those for tasks do everything else with them."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from aiohttp import web
+
+from ariacluster.domain.errors import Conflict, Duplicate, ListingFailed, NotAFolder, NotEnoughSpace, TooManyTasks
+from ariacluster.protocol import routes as paths
+from ariacluster.protocol.groups import GroupCreate, GroupPreview, GroupResult, SyncRequest
+from ariacluster_node.api import client_limits
+from ariacluster_node.api.authorization import has_owner_header
+from ariacluster_node.api.request_parsing import parse_batch, parse_body
+from ariacluster_node.api.responses import json_response
+from ariacluster_node.api.route_declarations import Routes
+from ariacluster_node.api.services import write_services
+from ariacluster_node.api.tasks import MAX_BATCH_BYTES
+from ariacluster_node.groups.service import Groups
+
+routes = Routes()
+
+EXAMPLE = {"text": "https://example.com/a.iso\nhttps://example.com/b.iso\n", "name": "images"}
+
+
+@routes.operation(
+    "post",
+    paths.GROUPS_PREVIEW,
+    "List the files of a folder or model without adding them",
+    GroupPreview,
+    body=GroupCreate,
+    example=EXAMPLE,
+    errors=(ListingFailed, NotAFolder, Duplicate, TooManyTasks),
+    scope="downloads",
+)
+async def preview_group(request: web.Request) -> web.Response:
+    body = await _parse_create(request)
+    async with _groups(request) as groups:
+        return json_response(await groups.preview(body, by_owner=has_owner_header(request)))
+
+
+@routes.operation(
+    "post",
+    paths.GROUPS,
+    "Add a folder, a model or a list of links as a group",
+    GroupResult,
+    standalone_status=202,
+    body=GroupCreate,
+    example=EXAMPLE,
+    errors=(ListingFailed, NotAFolder, Conflict, Duplicate, NotEnoughSpace, TooManyTasks),
+    scope="downloads",
+)
+async def add_group(request: web.Request) -> web.Response:
+    body = await _parse_create(request)
+    async with _groups(request) as groups:
+        result = await groups.add(body, by_owner=has_owner_header(request))
+        return json_response(result, status=202 if result.task.unsynced else 200)
+
+
+@routes.operation(
+    "post",
+    paths.GROUP_SYNC,
+    "Download what is new in the source of a group",
+    GroupResult,
+    body=SyncRequest,
+    example={"dry_run": True},
+    errors=(ListingFailed, Conflict, NotEnoughSpace, TooManyTasks),
+    scope="downloads",
+)
+async def sync_group(request: web.Request) -> web.Response:
+    body = await parse_body(request, SyncRequest)
+    async with _groups(request) as groups:
+        return json_response(await groups.sync(request.match_info["id"], body))
+
+
+async def _parse_create(request: web.Request) -> GroupCreate:
+    async with parse_batch(request, GroupCreate, max_bytes=MAX_BATCH_BYTES) as body:
+        return body
+
+
+@asynccontextmanager
+async def _groups(request: web.Request) -> AsyncIterator[Groups]:
+    """Hold a slot for listings. A slow server can take minutes, so they don't use those for batches."""
+    async with request.app[client_limits.LISTINGS].slot_for(request.remote):
+        services = await write_services(request, fall_back=True)
+        await services.heartbeats.refresh()
+        yield services.groups
