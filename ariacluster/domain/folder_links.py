@@ -1,17 +1,44 @@
 """Links that lead to a folder or a model."""
 
+import re
+from urllib.parse import quote
+
+from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.url_parser import has_token, split
+
+_S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | re.DOTALL)
+
+_SORTING = re.compile(r"(?:(?:C|O|sort|order|layout)=\w++[;&]?)*+")
+"""The query of an index page of Apache or Caddy, as it is copied from a browser."""
+
 
 def resolve(link: str, hub: str) -> tuple[str, str]:
     """Return the link as an address on its server, and the kind of source if its form tells that. `hub`: the address of
     Hugging Face or a mirror. Raises `InvalidInput`."""
+    if split(link).scheme == "s3":
+        return _s3_address(link), "s3"
     return link, ""
+
+
+def _s3_address(link: str) -> str:
+    """As in Amazon's tools, the prefix is not percent-encoded."""
+    if not (found := _S3.fullmatch(link)):
+        raise InvalidInput("input.expected", expected="s3://BUCKET/PREFIX", field="url")
+    bucket, prefix = found.groups("")
+    # Amazon's certificate doesn't cover a name with dots, and host names have no upper case.
+    is_host = "." not in bucket and bucket == bucket.lower()
+    server = f"{bucket}.s3.amazonaws.com" if is_host else f"s3.amazonaws.com/{bucket}"
+    return f"https://{server}/{quote(prefix, errors='replace')}".rstrip("/") + "/"
 
 
 def is_folder(link: str) -> bool:
     """Return whether the link can only be meant as a folder or model."""
-    return link.lower().startswith("hf://")
+    return link.lower().startswith(("hf://", "s3://"))
 
 
 def may_be_folder(link: str) -> bool:
     """Return whether it is worth asking the server if the link is a folder."""
-    return is_folder(link) or link.endswith("/")
+    url = split(link)
+    # A link with a token may work only once, and some servers count any request.
+    is_harmless = url.scheme in ("ftp", "sftp") or (_SORTING.fullmatch(url.query) and not has_token(url.path))
+    return is_folder(link) or bool(url.host and url.path[-1:] in ("", "/") and is_harmless)

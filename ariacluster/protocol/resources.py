@@ -154,7 +154,8 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     is paused so that you can choose among them.
 
     `can_keep`: it failed because its file looks like an error page, which `keep` accepts. `login_host`: it failed because this
-    other host asks for its login, which `trust` allows.
+    other host asks for its login, which `trust` allows. `is_folder_link`: it failed because its link leads to a folder,
+    which can be added as a group.
 
     `locations`: the copies of its files, once for each node that reaches them, the best first; `stored_bytes`: the space that
     they take together. `damaged`: copies with missing or changed files. `transfers`: the nodes that are to get the files.
@@ -216,6 +217,7 @@ class TaskResource(msgspec.Struct, frozen=True, kw_only=True):
     file_choice: str | None = None
     needs_link: bool = False
     can_keep: bool = False
+    is_folder_link: bool = False
     login_host: str | None = None
     seeding: str | None = None
     uploaded_bytes: int = 0

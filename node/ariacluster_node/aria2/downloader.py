@@ -435,7 +435,7 @@ class Aria2Downloader:
         download = replace(download, extra_bytes=steering.extra_bytes, document=document, files=running.files)
         if job.document is None and gateway.files:
             file = gateway.files[0]
-            download = replace(download, validator=file.validator, page=file.page)
+            download = replace(download, validator=file.validator, page=file.page, is_index=file.is_index)
         has_no_answer = download.status == "error" and download.error_code in _NO_ANSWER
         if not running.files and (error := gateway.change or (gateway.error if has_no_answer else None)):
             return replace(

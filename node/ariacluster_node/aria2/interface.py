@@ -46,6 +46,8 @@ class Download(msgspec.Struct, frozen=True, kw_only=True):
     uploaded: int = 0
     seeders: int = 0
     page: str = ""
+    is_index: bool = False
+    """The file is the index page of a folder."""
     validator: str = ""
     retry_after: int = 0
     extra_bytes: int = 0

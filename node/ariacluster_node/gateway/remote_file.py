@@ -155,7 +155,7 @@ class RemoteFile:
         self.name = spec.name
         self.final_name = self.page = self.validator = ""
         self.change: GatewayError | None = None
-        self.is_in_doubt = False
+        self.is_in_doubt = self.is_index = False
         self.is_chunked = False
         """aria2 has got a response without a length."""
         self._session = session
@@ -395,6 +395,7 @@ class RemoteFile:
         """
         if self._session.options.get(KEEP_PAGE) == "true":
             return
+        self.is_index |= not is_named and error_pages.is_index(seen.media_type, response.head)
         first = self._versions.get(mirror.key) or next(iter(self._versions.values()), None)
         name, size = self._spec.name or self.final_name or self.name, first.size if first else self._spec.size
         is_blank = response.extent.size == 0 and seen.media_type in error_pages.HTML and is_binary(name)

@@ -9,7 +9,7 @@ from ariacluster.domain.url_parser import split
 from ariacluster_node.gateway.session import name_of_server
 from ariacluster_node.sources.paths import folder_of
 from ariacluster_node.sources.walk import Child, Page, Walk
-from ariacluster_node.system.credential_detection import is_trusted, with_links
+from ariacluster_node.system.credential_detection import is_trusted
 
 _UNSAFE = re.compile(r"[^\w%!$&'()*+,;=:@~.-]+|%(?![0-9A-Fa-f]{2})", re.ASCII)
 
@@ -61,10 +61,6 @@ async def add_folders(
     """Add the files in and below the folder whose page is `first`."""
     path, is_same_server = folder_of(split(first.url).path), is_trusted(first.url, [walk.link])
     root = link_at(first.url, path, split(walk.link).login if is_same_server else None)
-    # The files inherit the secrets of their group, and would send them to their own server.
-    moved = with_links(walk.spec, [root])
-    if (moved.headers, moved.options) != (walk.spec.headers, walk.spec.options):
-        raise ListingFailed("listing.moved", host=name_of_server(root))
 
     async def read(url: str) -> list[Child]:
         page = first if url == root else await fetch(url)

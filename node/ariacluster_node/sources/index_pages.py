@@ -13,7 +13,7 @@ from ariacluster.domain.errors import ListingFailed
 from ariacluster.domain.file_names import DEFAULT_NAME
 from ariacluster.domain.task import FailureKind
 from ariacluster.domain.url_parser import split
-from ariacluster.protocol.allowed_networks import ip_of, is_own_name
+from ariacluster.protocol.allowed_networks import is_local, is_own_name
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.response_headers import media_type_of
@@ -123,20 +123,16 @@ async def _in_html(page: Page) -> AsyncIterator[Child]:
 
 def _linked_child(page: Page, links: FolderLinks, href: str, size: int | None) -> Child | None:
     """Return the child that a link leads to; None for links that sort, or lead to other folders or sites."""
-    link, own = split(href), split(page.url)
-    is_own = (
-        name_of_server(href if link.scheme else f"{own.scheme}:{href}") == name_of_server(page.url)
-        if link.host
-        else not link.scheme
-    )
-    names = links.below(link.path) if is_own and link.path else None
-    if names and names[1:] in ([], [DEFAULT_NAME]):
-        return child_at(names[0], len(names) > 1 or link.path.endswith("/"), size)
-    if names is not None or not link.path or link.path.endswith(("/", "/..", DEFAULT_NAME)) or link.path == "..":
+    link = split(href)
+    is_same_server = name_of_server(href) == name_of_server(page.url) if link.host else not link.scheme
+    if is_same_server and (names := links.below(link.path)) is not None:
+        is_child = names and names[1:] in ([], [DEFAULT_NAME])
+        return child_at(names[0], len(names) > 1 or link.path.endswith("/"), size) if is_child else None
+    *folders, name = link.path.split("/")
+    if name in ("", "..", DEFAULT_NAME):
         return None
     # No page needs such a link to a file for navigation. The walk refuses its name, unless the user excludes it.
-    address = ip_of(link.host)
-    is_attack = ".." in link.path.split("/") if is_own else is_own_name(link.host) or (address and address.is_loopback)
+    is_attack = ".." in folders if is_same_server else is_own_name(link.host) or is_local(link.host)
     return child_at(link.host + link.path) if is_attack else None
 
 

@@ -36,7 +36,7 @@ SPARE_PAGES, FILES_PER_PAGE = 1_000, 50
 """A listing may have this many pages, and one more for so many files. Real pages have about 1,000 files."""
 
 MAX_REPEATS = 24
-"""Folders on one path that may look like one above them. Systems follow 32 or 40 symbolic links, and a loop then seems to end."""
+"""Folders on one path that may look like one above them. After 32 or 40 symbolic links, a loop would seem to end."""
 
 MAX_VERSION_CHARS = 200
 MAX_FILE_BYTES = 2**45

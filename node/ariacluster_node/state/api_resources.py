@@ -16,7 +16,7 @@ from ariacluster.protocol.resources import (
     TaskResource,
 )
 from ariacluster.time_zones import to_datetime
-from ariacluster_node.state.retry import LOCAL_SERVER, WHOLE_PAGE, max_attempts
+from ariacluster_node.state.retry import GOT_INDEX, LOCAL_SERVER, WHOLE_PAGE, max_attempts
 from ariacluster_node.system import credential_detection
 from ariacluster_node.system.status_report import NodeView, Progress
 
@@ -85,7 +85,8 @@ def task_resource(
         file_type=file_type(task),
         source=task.source or None,
         file_choice=_file_choice(task),
-        needs_link=_needs_link(task),
+        needs_link=_needs_link(task) and not _is_folder_link(task),
+        is_folder_link=_is_folder_link(task),
         can_keep=can_keep(task),
         login_host=_login_host(task),
         info_hash=task.info_hash or None,
@@ -127,6 +128,10 @@ def can_keep(task: Task) -> bool:
     """Return whether the task failed because its whole file looks like an error page. A page in place of the rest of a file
     doesn't count: it would replace the partial data."""
     return (last := _final_failure(task)) is not None and last.code == WHOLE_PAGE
+
+
+def _is_folder_link(task: Task) -> bool:
+    return (last := _final_failure(task)) is not None and last.message == GOT_INDEX
 
 
 def _login_host(task: Task) -> str | None:

@@ -84,6 +84,9 @@ FILE_SYSTEM_LIMIT = 110
 WHOLE_PAGE = 111
 """Not a code of aria2: the complete file looks like an error page. The node keeps it, in case the user wants it."""
 
+GOT_INDEX = "failure.folder"
+"""Message code for `WHOLE_PAGE` if the page is the index of a folder."""
+
 CRASHED_ARIA2 = "failure.crashes"
 """Message code of an attempt that crashed aria2. Its error code is 0, like that of all other faults of a node."""
 

@@ -5,8 +5,10 @@ from itertools import accumulate
 
 import msgspec
 
+from ariacluster.domain.aria2_options import KEEP_PAGE
 from ariacluster.domain.errors import AriaClusterError
 from ariacluster.domain.task import Copy, Result, Task, name_of
+from ariacluster.domain.url_parser import split
 from ariacluster.messages import message, parse
 from ariacluster.units import format_size
 from ariacluster_node.aria2.interface import Download
@@ -43,9 +45,21 @@ def aria2_crashed(task: Task, crashes: int) -> Fail:
     return attempt_failed(task, 0, message(retry.CRASHED_ARIA2, n=crashes), at_fault=True)
 
 
-def got_web_page(task: Task, text: str) -> Fail:
-    """Build the failure of a task whose link returns a web page instead of the file. `text`: the page's title."""
-    return attempt_failed(task, retry.WHOLE_PAGE, message("failure.web_page", name=name_of(task), text=text))
+def page_message(task: Task, title: str, is_index: bool) -> str:
+    """Return why a complete download is not published, or nothing. `title`: of the error page that it seems to be."""
+    spec = task.spec
+    if spec.options.get(KEEP_PAGE) == "true":
+        return ""
+    # A name or checksum shows that the page itself is wanted, and aria2's clients expect it.
+    names_page = any(split(url).path.endswith((".htm", ".html")) for url in spec.urls)
+    if is_index and not (spec.out or spec.checksum or spec.from_rpc or names_page):
+        return retry.GOT_INDEX
+    return title and message("failure.web_page", name=name_of(task), text=title)
+
+
+def got_web_page(task: Task, reason: str) -> Fail:
+    """Build the failure of a task whose link returns a web page instead of the file. `reason`: see `page_message`."""
+    return attempt_failed(task, retry.WHOLE_PAGE, reason)
 
 
 def filled_disk(task: Task, fetched: int) -> Fail:

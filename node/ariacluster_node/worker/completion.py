@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from ariacluster.domain.aria2_options import KEEP_PAGE, keeping_page
+from ariacluster.domain.aria2_options import keeping_page
 from ariacluster.domain.errors import AriaClusterError, Unavailable
 from ariacluster.domain.name_conflicts import FILE_EXISTS, NAME_TAKEN, Naming, naming_of
 from ariacluster.domain.seeding import will_seed
@@ -28,6 +28,7 @@ from ariacluster_node.worker.attempt_results import (
     completed_earlier,
     got_web_page,
     outcome_of,
+    page_message,
 )
 from ariacluster_node.worker.background_checks import CheckKind
 from ariacluster_node.worker.context import WorkerContext
@@ -77,7 +78,7 @@ class Completion:
         """Publish complete downloads. Large files are flushed to disk in the background first, which can take many
         seconds."""
         claimed = await self._claim([task for (task,) in actions if self._is_due(task)])
-        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._page_title(task)}
+        pages = {task.id: await outcome_of(self._reject_page(task)) for task in claimed if self._objection(task)}
         tasks = [task for task in claimed if task.id not in pages and self._is_ready(task)]
         requests = [self._request(task, content_hash(task.spec)) for task in tasks]
         receipts = await self._storage.publish_all(requests)
@@ -145,10 +146,10 @@ class Completion:
         download = self._aria2.downloads.get(task.id)
         return (download is not None and download.seeding) or will_seed(task, is_seeding=False)
 
-    def _page_title(self, task: Task) -> str:
-        """Return the title of the error page that the download seems to be; empty if it may be published."""
+    def _objection(self, task: Task) -> str:
+        """Return a message if the download seems to be a page that the user doesn't want; empty if it may be published."""
         download = self._aria2.downloads.get(task.id)
-        return download.page if download and task.spec.options.get(KEEP_PAGE) != "true" else ""
+        return page_message(task, download.page, download.is_index) if download else ""
 
     async def _reject_page(self, task: Task) -> list[Command]:
         """Fail the attempt, but leave its file as the complete download of the task with `keep-page`. If the user sets that
@@ -156,7 +157,7 @@ class Completion:
         kept = content_hash(msgspec.structs.replace(task.spec, options=keeping_page(task.spec.options)))
         await self._storage.sync(self._request(task, kept)._replace(dir=""))
         self._staging.entries[task.id] = StagingFolder(None, content_hash=kept)
-        return _keeping_data(task, got_web_page(task, self._page_title(task)))
+        return _keeping_data(task, got_web_page(task, self._objection(task)))
 
     def _is_due(self, task: Task) -> bool:
         """Return whether the task can be published now: not within the pause after a failed try."""

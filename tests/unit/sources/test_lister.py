@@ -1,0 +1,216 @@
+"""Listings from servers that lie, break off or never end."""
+
+import gzip
+from itertools import count
+
+import pytest
+
+from ariacluster.domain import folder_links
+from ariacluster.domain.errors import InvalidInput, ListingFailed, NotAFolder
+from ariacluster.domain.task import GroupSpec, TaskSpec
+from ariacluster_node.gateway.network import Network
+from ariacluster_node.gateway.resolver import Resolver
+from ariacluster_node.sources import lister, walk
+from ariacluster_node.sources.interface import Entry
+from ariacluster_node.system.clock import SystemClock
+from tests.support.servers.scripted import Request, Response, Script, redirect, scripted
+
+HTML = {"Content-Type": "text/html"}
+
+
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(walk, "RETRY_DELAYS_S", (0, 0, 0))
+
+
+def index(*links: str, extra: str = "") -> Response:
+    anchors = "".join(f'<a href="{link}">x</a>' for link in links)
+    return Response(200, HTML, f"<html><title>Index of /d/</title>{anchors}{extra}</html>".encode())
+
+
+def bucket(*keys: str, token: str | None = None) -> Response:
+    objects = "".join(f"<Contents><Key>{key}</Key><Size>1</Size></Contents>" for key in keys)
+    more = (
+        ""
+        if token is None
+        else f"<IsTruncated>true</IsTruncated><NextContinuationToken>{token}</NextContinuationToken>"
+    )
+    return Response(
+        body=f"<ListBucketResult>{objects}{more}<EncodingType>url</EncodingType></ListBucketResult>".encode()
+    )
+
+
+def properties(*links: str, prolog: str = "") -> Response:
+    found = "".join(f"<response><href>{link}</href></response>" for link in links)
+    return Response(207, body=f'{prolog}<multistatus xmlns="DAV:">{found}</multistatus>'.encode())
+
+
+def site(pages: dict[str, Response]) -> Script:
+    return lambda request: pages.get(request.path, Response(404))
+
+
+async def listed(
+    script: Script, source: str = "", exclude: tuple[str, ...] = (), detect: bool = False
+) -> dict[str, Entry]:
+    """List /d/ as a node that may use no other server on its machine."""
+    network = Network(Resolver().addresses)
+    async with scripted(script) as server:
+        spec = TaskSpec(urls=(f"{server.url}/d/",), group=GroupSpec(source=source, exclude=exclude))
+        try:
+            found = await lister.SourceLister(network, SystemClock()).list_files(
+                spec, local_servers=(server.address,), detect=detect
+            )
+        finally:
+            await network.close()
+    assert all(entry.url.startswith(f"{server.url}/d/") for entry in found.entries)
+    return {entry.path: entry for entry in found.entries}
+
+
+async def failure(script: Script, source: str = "") -> str:
+    with pytest.raises(ListingFailed) as caught:
+        await listed(script, source)
+    return caught.value.message
+
+
+async def test_only_links_to_children_count() -> None:
+    others = ["../", "..", "/", "./", "?C=N;O=D", "#top", "mailto:a@b", "//other.test/d/x", "/e/x", "deep/er", ""]
+    extra = """<!-- <a href="no"> --><script>'<a href="no">'</script><A title="a>b" data-href=no HREF=c>"""
+    assert list(await listed(site({"/d/": index("a", "./a#x", "/d/b?download", *others, extra=extra)}))) == [
+        "a",
+        "b",
+        "c",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("source", "page", "code"),
+    [
+        ("index", index("ok", "..%2Fbad"), "outside"),
+        ("index", index("ok", "%2Fetc%2Fbad"), "outside"),
+        ("index", index("ok", "%2e%2e/"), "outside"),
+        ("index", index("ok", "../../bad"), "outside"),
+        ("index", index("ok", "http://127.0.0.1:1/bad"), "outside"),
+        ("index", index("ok", "http://169.254.169.254/bad"), "outside"),
+        ("index", index("ok", "bad%00", "bad_"), "collision"),
+        ("s3", bucket("d/ok", "d/../bad"), "outside"),
+        ("s3", bucket("d/ok", "d//bad"), "outside"),
+        ("s3", bucket("d/ok", "d/bad", "d/bad/x"), "collision"),
+        ("s3", bucket("d/ok", "d/bad/x", "d/bad"), "collision"),
+        ("s3", bucket("d/ok", "d/" + "bad/" * 101 + "x"), "long_path"),
+        ("webdav", properties("/d/", "/d/ok", "/d/../bad"), "outside"),
+        ("webdav", properties("/d/", "http://127.0.0.1:1/d/ok", "/d/a%2Fbad"), "outside"),
+    ],
+)
+async def test_bad_name_fails_unless_it_is_excluded(source: str, page: Response, code: str) -> None:
+    assert f"listing.{code}" in await failure(lambda _: page, source)
+    assert "ok" in await listed(lambda _: page, source, exclude=("*bad*", ".."))
+
+
+@pytest.mark.parametrize(
+    ("page", "code"),
+    [
+        (Response(403), "failure.refused_link"),
+        (Response(503), "failure.overloaded"),
+        (Response(200, HTML, index("a", "b").body, cut=50), "detail.closed"),
+        (
+            Response(head=b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n", body=index("a").body[:-7]),
+            "listing.malformed",
+        ),
+        (Response(200, HTML, b"<title>Welcome</title>"), "listing.hidden"),
+        (redirect("/d/"), "listing.redirected"),
+    ],
+)
+async def test_unreadable_subfolder_fails_the_listing(page: Response, code: str) -> None:
+    script = site({"/d/": index("ok", "sub/"), "/d/sub/": page})
+    assert code in await failure(script)
+    assert list(await listed(script, exclude=("sub",))) == ["ok"]
+
+
+@pytest.mark.parametrize("path", ["/d/", "/d/sub/", "/d/file"])
+async def test_redirect_to_this_machine_is_refused(path: str) -> None:
+    async with scripted(lambda _: index("secret")) as private:
+        pages = {"/d/": index("file", "sub/"), "/d/sub/": index(), path: redirect(private.url + path)}
+        assert "failure.local_server" in await failure(site(pages))
+        assert not private.requests
+
+
+async def test_busy_server_is_asked_again() -> None:
+    responses = iter([Response(429), Response(503), bucket("d/a")])
+    assert list(await listed(lambda _: next(responses), "s3")) == ["a"]
+
+
+async def test_only_selected_files_are_asked_for_their_size() -> None:
+    pages = {"/d/": index("a", "b", "gone"), "/d/a": Response(body=b"12"), "/d/b": Response(body=b"12")}
+    assert [one.size for one in (await listed(site(pages), exclude=("b",))).values()] == [2, None, None]
+
+
+async def test_bucket_in_the_host_is_read_page_by_page() -> None:
+    pages = {"": bucket("d/", "d/a+b%2B", token="t+/="), "t+/=": bucket("d/c", token=""), "d/c": bucket("d/e/f")}
+
+    def script(request: Request) -> Response:
+        if (request.path, request.query.get("prefix")) != ("/", "d/"):
+            return Response(404)
+        return pages[request.query.get("continuation-token") or request.query.get("marker", "")]
+
+    assert list(await listed(script, detect=True)) == ["a b+", "c", "e/f"]
+
+
+async def test_endless_listings_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    numbers = count()
+    monkeypatch.setattr(walk, "SPARE_PAGES", 20)
+    assert "listing.endless" in await failure(lambda _: bucket("d/a", token="same"), "s3")
+    assert "listing.endless" in await failure(lambda _: bucket(token=str(next(numbers))), "s3")
+    assert "listing.loop" in await failure(lambda _: index("a/", "b/"))
+    assert "listing.long_path" in await failure(lambda _: index(f"{next(numbers)}/", "b/"))
+    monkeypatch.setattr(walk, "MAX_ENTRIES", 2)
+    assert "listing.too_many" in await failure(lambda _: index("a", "b", "c"))
+    monkeypatch.setattr(walk, "MAX_PAGE_BYTES", 10_000)
+    bomb = Response(200, HTML | {"Content-Encoding": "gzip"}, gzip.compress(b" " * 20_000))
+    assert "listing.too_large" in await failure(lambda _: bomb)
+    monkeypatch.setattr(lister, "LISTING_TIMEOUT_S", 0.05)
+    assert "listing.slow" in await failure(lambda _: Response(429, {"Retry-After": "60"}))
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        properties("/d/&a;", prolog='<!DOCTYPE x [<!ENTITY a "b">]>'),
+        properties("<a>" * 100 + "</a>" * 100),
+        Response(207, body=properties("/d/a", "/d/b").body[:-5]),
+    ],
+)
+async def test_invalid_xml_is_refused(page: Response) -> None:
+    assert "listing.malformed" in await failure(lambda _: page, "webdav")
+
+
+@pytest.mark.parametrize(
+    "page", [Response(body=b"file"), Response(405), Response(200, HTML | {"Content-Disposition": "attachment"})]
+)
+async def test_detection_does_not_get_a_file(page: Response) -> None:
+    def script(request: Request) -> Response:
+        assert request.method != "GET"
+        return page
+
+    with pytest.raises(NotAFolder):
+        await listed(script, detect=True)
+
+
+async def test_web_page_is_a_folder_only_on_request() -> None:
+    script = site({"/d/": Response(200, HTML, b'<title>Downloads</title><a href="a.zip">')})
+    with pytest.raises(NotAFolder):
+        await listed(script, detect=True)
+    assert list(await listed(script)) == ["a.zip"]
+    assert "listing.empty" in await failure(site({"/d/": Response(200, HTML, b"<script></script>")}))
+
+
+def test_links_that_may_work_only_once_are_not_examined() -> None:
+    folders = ["http://a", "https://a/b/", "https://a/b/?C=M;O=D", "ftp://a/b/", "s3://bucket"]
+    files = ["https://a/b", "https://a/get/?id=1", "https://a/0123456789abcdef01/", "magnet:?tr=http://a/"]
+    assert list(filter(folder_links.may_be_folder, folders + files)) == folders
+
+
+def test_s3_link_leads_to_amazon() -> None:
+    assert folder_links.resolve("s3://data/a b#%", "") == ("https://data.s3.amazonaws.com/a%20b%23%25/", "s3")
+    assert folder_links.resolve("s3://my.data", "") == ("https://s3.amazonaws.com/my.data/", "s3")
+    with pytest.raises(InvalidInput):
+        folder_links.resolve("s3://key:secret@data/", "")
