@@ -41,7 +41,10 @@ def _segments(path: str, start: list[str]) -> list[str]:
 
 
 def _decode(segment: str) -> str:
-    return unquote(segment, errors="surrogateescape")
+    try:
+        return unquote(segment, errors="surrogatepass")  # Python's server sends bytes that are not UTF-8 in this way
+    except UnicodeDecodeError:
+        return unquote(segment, errors="surrogateescape")
 
 
 def child_at(segment: str, is_folder: bool = False, size: int | None = None, version: str = "") -> Child:

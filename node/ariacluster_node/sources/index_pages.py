@@ -33,11 +33,11 @@ SIZES_TIMEOUT_S = 30.0
 """Time for asking for the sizes that the pages lack. The others stay unknown until their download."""
 
 CADDY_FILE_LIMIT = 10_000
-"""Caddy 2.9 and later end a listing here by default, without a sign. Unlike old versions, they send `Vary: Accept`."""
+"""By default, Caddy ends a listing here, and doesn't say whether the folder has more entries."""
 
 # Each match takes bounded time. `html.parser` takes quadratic time for some pages, and several times as long for all.
 _TOKEN = re.compile(
-    rb"""<a\s(?P<attributes>(?:[^<>"']|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,1024}+)>
+    rb"""<a\s(?P<attributes>(?:[^<>"']{1,16384}+|"[^"]{0,16384}+"|'[^']{0,16384}+'){1,32}+)>
         (?:[^<]{0,1024}+</a>\ {1,99}+\d\d-\w{3}-\d{4}\ \d\d:\d\d\ {1,99}+(?P<size>\d{1,18})\r?\n)?  # nginx
     | (?P<skipped><!--|<script\b) | .[^<]{0,65536}+""",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
@@ -142,7 +142,7 @@ async def _in_json(page: Page) -> AsyncIterator[Child]:
         entries = msgspec.json.decode(page.body, type=list[_JsonEntry])
     except (ValueError, msgspec.DecodeError, RecursionError):
         raise ListingFailed("listing.malformed") from None
-    if len(entries) == CADDY_FILE_LIMIT and "Accept" in page.headers.get("Vary", "").split(", "):
+    if len(entries) == CADDY_FILE_LIMIT and entries[0].url:
         raise ListingFailed("listing.cut_off", most=CADDY_FILE_LIMIT)
     async for entry in in_turns(entries):
         segment = entry.url.removeprefix("./").removesuffix("/") or quote(entry.name, safe="")

@@ -1,5 +1,6 @@
 """Download folders from real web, WebDAV and S3 servers."""
 
+import asyncio
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterator
@@ -103,3 +104,16 @@ async def test_index_page_is_saved_if_it_is_wanted(cluster: Cluster, root: Path,
         assert (await node.post(f"/tasks/{kept['id']}/keep"))[0] == 200
         for task in await cluster.finished([kept["id"], named["id"], page["id"], reply["result"]]):
             assert b"Index of /" in cluster.path(task).read_bytes()
+
+
+async def test_listing_that_caddy_cuts_off_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+    def fill() -> None:
+        (tmp_path / "file").touch()
+        for number in range(10_000):
+            os.link(tmp_path / "file", tmp_path / str(number))
+
+    await asyncio.to_thread(fill)
+    async with folder_server("caddy", tmp_path, tmp_path) as server:
+        status, error = await cluster.nodes[0].post("/groups/preview", {"url": server})
+    assert status == 422
+    assert "file_limit" in error["detail"]
