@@ -22,6 +22,7 @@ from ariacluster_node.cluster import peer_messages
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef
 from ariacluster_node.files.peer_transfers import TransferServer
 from ariacluster_node.files.task_files import TaskFiles
+from ariacluster_node.storage.interface import BatchRequest
 from ariacluster_node.system.concurrency import race
 from ariacluster_node.system.node_info import JoinRequest, NodeInfo
 from ariacluster_node.tasks.uploads import Documents
@@ -167,6 +168,13 @@ async def send_digests(request: web.Request) -> web.Response:
     ref = _parse_ref(request)
     digests = await request.app[TRANSFERS].digests(ref, _parse_int(request, "index"), _parse_int(request, "first"))
     return web.Response(body=digests, content_type="application/octet-stream")
+
+
+@routes.post(paths.PEER_BATCH)
+async def send_batch(request: web.Request) -> web.Response:
+    require_member(request)
+    files = await request.app[TASK_FILES].small_files(await parse_body(request, BatchRequest))
+    return web.Response(body=msgspec.msgpack.encode(files), content_type="application/msgpack")
 
 
 @routes.post(paths.PEER_CHECK)

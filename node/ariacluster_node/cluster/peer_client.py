@@ -46,7 +46,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_overview,
     encode,
 )
-from ariacluster_node.storage.interface import DIGEST_BYTES, Listing
+from ariacluster_node.storage.interface import DIGEST_BYTES, MAX_BATCH_BYTES, BatchRequest, Listing, SmallFile
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.system.peer_address_check import PeerAddresses
 from ariacluster_node.system.peer_tls import PeerTls
@@ -209,6 +209,9 @@ class PeerClient(Protocol):
 
     async def fetch_digests(self, api_address: str, ref: FilesRef, number: int, first: int) -> bytes:
         """See `Source.digests`. Errors as `read_data`."""
+
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+        """See `StoredFiles.small_files`."""
 
     async def check_group(self, api_address: str, group_id: str) -> None:
         """Return once that node has checked its copies of the group's files, and reported what is wrong with them."""
@@ -435,6 +438,21 @@ class HttpPeerClient:
         if not 0 < len(reply.body) <= max_bytes:
             raise Unavailable("peer.wrong_length", address=api_address)
         return reply.body
+
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+        reply = await self._request(
+            "POST",
+            api_address,
+            routes.PEER_BATCH,
+            data=msgspec.json.encode(request),
+            content_type="application/json",
+            timeout=BLOCK_TIMEOUT,
+            max_bytes=2 * MAX_BATCH_BYTES,
+        )
+        try:
+            return msgspec.msgpack.decode(reply.body, type=dict[str, SmallFile])
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise Unavailable("peer.incompatible", address=api_address, error=error) from None
 
     async def check_group(self, api_address: str, group_id: str) -> None:
         path = routes.PEER_CHECK.format(id=group_id)

@@ -6,9 +6,11 @@ nodes that share a folder, one is the keeper of each copy (`Folder.keeper`); all
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import NamedTuple
@@ -18,8 +20,9 @@ import structlog
 from ariacluster.domain.errors import AriaClusterError, NoLeader, NotFound, NotReady, UnknownOutcome, explain
 from ariacluster.domain.event_kinds import Kind
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskState
-from ariacluster.messages import shorten
+from ariacluster.messages import shorten, to_text
 from ariacluster_node.cluster.peer_client import FilesKind, FilesRef, PeerClient
+from ariacluster_node.files.copy_batches import CopyBatch, fits_batch
 from ariacluster_node.files.copy_work import CopyWork
 from ariacluster_node.files.peer_transfers import Bandwidth, StoredSource
 from ariacluster_node.state.commands import SetFolder
@@ -27,7 +30,7 @@ from ariacluster_node.state.file_locations import folders_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.state.task_errors import MAX_MESSAGE_CHARS
-from ariacluster_node.storage.interface import BLOCK_BYTES, Source
+from ariacluster_node.storage.interface import BLOCK_BYTES, MAX_BATCH_BYTES, MAX_BATCH_FILES, Source
 from ariacluster_node.storage.manifests import Manifests
 from ariacluster_node.storage.stored_files import Depth, StoredFiles
 from ariacluster_node.system.clock import Clock
@@ -59,6 +62,9 @@ PASS_ON_S = 0.5
 
 TASKS_PER_STEP = 200
 """Tasks that are looked at before others get a turn on the event loop, and that share the fsync of a removal."""
+
+BATCH_PAUSE_S = 0.05
+"""Seconds between two batches, in which the next one fills."""
 
 HASH_REST = 2
 """While downloads or transfers run, the hasher rests this many times as long as it has worked."""
@@ -122,6 +128,10 @@ class CopyKeeper:
         """Tasks that are downloaded again within one attempt, so that files from before an edit may be left."""
         self._lanes: dict[_Lane, dict[str, None]] = {lane: {} for lane in _Lane}
         self._running: dict[str, _Running] = {}
+        self._new_batch = partial(CopyBatch, replica, files, peers, bandwidth)
+        self._for_batch: OrderedDict[str, None] = OrderedDict()
+        self._in_batch: dict[str, Task] = {}
+        self._wake_batches = WakeEvent()
         self._again: set[str] = set()
         self._pauses: dict[str, _Pause] = {}
         self._removed: dict[str, None] = {}
@@ -140,6 +150,7 @@ class CopyKeeper:
                 for loop in (
                     self._watch_folder,
                     self._audit,
+                    self._run_batches,
                     self._obey_removals,
                     self._obey_slow_removals,
                     self._hash,
@@ -346,6 +357,9 @@ class CopyKeeper:
                 self._again.add(task_id)
                 if running.lane is not _Lane.CHECK and running.goal != self._goal_of(task):
                     running.work.cancel()
+            elif task_id in self._in_batch or (task and fits_batch(task) and task_id not in self._pauses):
+                self._for_batch[task_id] = None
+                self._wake_batches()
             elif task is None:
                 self._removed[task_id] = None
                 self._wake_remover()
@@ -396,13 +410,50 @@ class CopyKeeper:
             for task_id in list(islice(waiting, max(0, room))):
                 del waiting[task_id]
                 task = self._replica.state.tasks.get(task_id)
-                if task is None or task_id in self._running or self._lane_of(task) is not lane:
+                if (
+                    task is None
+                    or task_id in self._running
+                    or task_id in self._in_batch
+                    or self._lane_of(task) is not lane
+                ):
                     self.notice([task_id])
                 elif not self._is_paused(task_id):
                     work = group.create_task(self._run(task.id, lane))
                     work.add_done_callback(lambda _, task_id=task_id: self._on_done(task_id))  # type: ignore[misc]
                     self._running[task_id] = _Running(lane, self._goal_of(task), work)
                 self._wake()
+
+    async def _run_batches(self) -> None:
+        while True:
+            await self._wake_batches.wait(IDLE_INTERVAL_S, at_least=BATCH_PAUSE_S)
+            self._fill_batch()
+            batch = self._new_batch()
+            try:
+                if self._in_batch and self._may_work:
+                    await batch.run(list(self._in_batch.values()))
+            except Exception as error:  # each task gets its own try, which shows whose error it is
+                log.info("batch of copies failed", reason=to_text(explain(error)))
+            finally:
+                for task in (task for task in self._in_batch.values() if task.id not in batch.done):
+                    if task.id not in self._for_batch or task is self._replica.state.tasks.get(task.id):
+                        self._lanes[self._lane_of(task)][task.id] = None
+                        self._for_batch.pop(task.id, None)
+                self._in_batch = {}
+                self._wake()
+
+    def _fill_batch(self) -> None:
+        room = MAX_BATCH_BYTES
+        for task_id in list(islice(self._for_batch, MAX_BATCH_FILES)):
+            task = self._replica.state.tasks.get(task_id)
+            if task is None or task_id in self._running or not fits_batch(task):
+                self.notice([task_id])
+            elif (room := room - task.result_bytes) >= 0:
+                self._in_batch[task_id] = task
+            else:
+                break
+            del self._for_batch[task_id]
+        if self._for_batch:
+            self._wake_batches()
 
     def _on_done(self, task_id: str) -> None:
         running = self._running.pop(task_id, None)

@@ -133,7 +133,7 @@ class CopyWork:
             # It has been dropped, but that report was refused, or went to a cluster that has merged since.
             found = replace(found, state=CopyState.WANTED, damage="")
         report = replace(found, **fields)
-        if copy is None or replace(report, lost_files=()) != replace(self._unchanged(task, copy), error=copy.error):
+        if copy is None or replace(report, lost_files=()) != replace(unchanged_report(task, copy), error=copy.error):
             log.info("copy checked", task=task.id, state=report.state, reason=damage.detail if damage else "")
             await self._replica.propose([report])
 
@@ -142,18 +142,7 @@ class CopyWork:
         task, error = self._replica.state.tasks.get(task_id), shorten(error, MAX_MESSAGE_CHARS)
         copy = task.copy_in(self._files.folder) if task and self.is_keeper(task) else None
         if task and copy and (copy.job or copy.surplus) and copy.error != error:
-            await self._replica.propose([replace(self._unchanged(task, copy), error=error)])
-
-    def _unchanged(self, task: Task, copy: Copy) -> ReportCopy:
-        return ReportCopy(
-            task=task.id,
-            folder=copy.folder,
-            manifest=task.result.manifest if task.result else "",
-            expected=copy_hash(copy),
-            state=copy.state,
-            paths=copy.paths,
-            damage=copy.damage,
-        )
+            await self._replica.propose([replace(unchanged_report(task, copy), error=error)])
 
     # -- fetch ----------------------------------------------------------------------------------------------------
 
@@ -321,7 +310,7 @@ class CopyWork:
         )
         if (current := self._replica.state.tasks.get(task.id)) and (dropped := current.copy_in(copy.folder)):
             gone = replace(
-                self._unchanged(current, dropped),
+                unchanged_report(current, dropped),
                 manifest=task.result.manifest,
                 state=CopyState.WANTED,
                 paths=None,
@@ -422,3 +411,15 @@ class CopyWork:
         if (task := self._replica.state.tasks.get(task_id)) is None:
             raise NotReady("file_error.outdated")
         return task
+
+
+def unchanged_report(task: Task, copy: Copy) -> ReportCopy:
+    return ReportCopy(
+        task=task.id,
+        folder=copy.folder,
+        manifest=task.result.manifest if task.result else "",
+        expected=copy_hash(copy),
+        state=copy.state,
+        paths=copy.paths,
+        damage=copy.damage,
+    )

@@ -20,7 +20,7 @@ from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
 from ariacluster_node.state.file_locations import folders_of, readers_of
 from ariacluster_node.state.replica import Replica
-from ariacluster_node.storage.interface import ListedFile, Listing, Source
+from ariacluster_node.storage.interface import BatchRequest, ListedFile, Listing, SmallFile, Source
 from ariacluster_node.storage.stored_files import LocalFile, StoredFiles
 from ariacluster_node.system.response_budget import fitting
 
@@ -234,6 +234,10 @@ class TaskFiles:
                 raise fault
         length, blocks = await zip_files(chosen, partial(self._stored_files.open_now, task.result.manifest))
         return ArchiveContent(archive_name(task), length, blocks)
+
+    async def small_files(self, request: BatchRequest) -> dict[str, SmallFile]:
+        """Return this node's files for another node's batch."""
+        return await self._stored_files.small_files(request)
 
     async def running_source(self, ref: FilesRef) -> Source:
         """Return this node's running download for the nodes that follow it."""

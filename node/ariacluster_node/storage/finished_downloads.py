@@ -40,7 +40,7 @@ _PROCESS_ID = secrets.token_hex(8)
 _SYNC_THREADS = 16
 """Concurrent fsyncs. They share the disk's flushes, for which aria2 waits, too."""
 
-_SYNC_POOL = ThreadPoolExecutor(_SYNC_THREADS, "fsync")
+SYNC_POOL = ThreadPoolExecutor(_SYNC_THREADS, "fsync")
 """Its threads stay, because starting one takes milliseconds while the event loop holds Python's global lock."""
 
 
@@ -181,7 +181,7 @@ class FinishedDownloads:
 
         # Several files are synced concurrently, so that they share a journal commit.
         parts = [new[start::_SYNC_THREADS] for start in range(min(_SYNC_THREADS, len(new)))]
-        described = (_SYNC_POOL.map if len(parts) > 1 else map)(describe, parts)
+        described = (SYNC_POOL.map if len(parts) > 1 else map)(describe, parts)
         found = {task_id: one for part in described for task_id, one in part.items()}
         results: dict[str, Manifest | Unavailable] = dict(known)
         reserved: set[str] = set()

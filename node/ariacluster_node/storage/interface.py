@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
@@ -12,6 +12,9 @@ from ariacluster.domain.task import Result
 
 BLOCK_BYTES, DIGEST_BYTES = 4 << 20, 32
 """Each block of a file has its own SHA-256."""
+
+MAX_BATCH_FILES, MAX_BATCH_BYTES = 200, 4 * BLOCK_BYTES
+"""Limits of a batch of small files, which is kept in memory."""
 
 
 class Receipt(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,6 +77,28 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     def length(self) -> int:
         """Bytes to transfer."""
         return sum(file.length for file in self.files)
+
+
+class BatchRequest(msgspec.Struct, frozen=True):
+    """Asks `folder` for the `SmallFile` of each of these manifests."""
+
+    folder: str
+    manifests: Annotated[list[str], msgspec.Meta(max_length=MAX_BATCH_FILES)]
+    with_data: bool = False
+
+
+class SmallFile(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A file of at most one block that has just been found intact. Fields as in `ManifestFile`."""
+
+    name: str
+    modified: Annotated[int, msgspec.Meta(le=2**63 - 1)]
+    digest: bytes
+    fingerprint: str
+    data: bytes = b""
+
+    def is_copy_of(self, other: "SmallFile") -> bool:
+        """Return False for the very same file, too: a mount may show it in two folders."""
+        return self.digest == other.digest and self.fingerprint != other.fingerprint
 
 
 class Source(Protocol):

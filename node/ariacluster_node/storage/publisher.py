@@ -60,7 +60,7 @@ class Publisher:
         self._manifests = manifests
         self._ignores_case = functools.cache(lambda disk: os.path.exists(disk + STAGING.upper()))
         self._compared: dict[tuple[str, int, str], bool] = {}
-        self.folders_lock = threading.Lock()
+        self.folders_lock = threading.RLock()
         """Keeps a folder from being removed as empty between its creation and its first file."""
 
     def plan(self, manifest: Manifest, staged: Mapping[int, Path], scratch: Path, reserved: set[str]) -> Manifest:

@@ -12,10 +12,12 @@ import asyncio
 import errno
 import hashlib
 import os
+import shutil
 import time
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from enum import Enum
+from functools import cache
 from math import inf
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, TypeVar
@@ -26,7 +28,15 @@ from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, 
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.name_conflicts import Naming
 from ariacluster_node.storage.download_folder import TASK_ID, DownloadFolder, in_thread
-from ariacluster_node.storage.interface import BLOCK_BYTES, DIGEST_BYTES, Listing
+from ariacluster_node.storage.finished_downloads import SYNC_POOL
+from ariacluster_node.storage.interface import (
+    BLOCK_BYTES,
+    DIGEST_BYTES,
+    MAX_BATCH_BYTES,
+    BatchRequest,
+    Listing,
+    SmallFile,
+)
 from ariacluster_node.storage.manifests import Manifest, ManifestFile, Manifests
 from ariacluster_node.storage.publisher import MADE_FOR_GROUP, Publisher
 from ariacluster_node.storage.safe_paths import (
@@ -41,7 +51,7 @@ from ariacluster_node.storage.safe_paths import (
     remove,
     sync_path,
 )
-from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, whole_file
+from ariacluster_node.storage.transfer import FolderSource, IncomingFiles, Transfer, block_digests, set_time, whole_file
 
 T = TypeVar("T")
 
@@ -81,6 +91,14 @@ class Proof(NamedTuple):
     contents: Container[bytes]
     valid_until: float
     fingerprints: Container[str] = ()
+
+
+class _Emptied(NamedTuple):
+    """A folder in which a file was deleted, with `Manifest.dir` and `Naming.group_depth` of that file."""
+
+    folder: PurePosixPath
+    dir: str
+    group_depth: int | None
 
 
 class LocalFile:
@@ -414,12 +432,34 @@ class StoredFiles:
     async def delete(self, manifest_id: str, proof: Proof | None = None) -> list[str]:
         """Delete the files that a `check` has found intact and that have their time, and the folders of their own that are
         empty then. Without `proof`, a user has asked for it. Return the paths of the files that stay. Raises `Unavailable`."""
-        return await in_thread("storage.cannot_delete", self._delete, manifest_id, proof)
+        return (await in_thread("storage.cannot_delete", self._delete_all, [manifest_id], proof))[manifest_id]
 
-    def _delete(self, manifest_id: str, proof: Proof | None) -> list[str]:
+    def _delete_all(self, manifest_ids: Sequence[str], proof: Proof | None) -> dict[str, list[str]]:
+        emptied: set[_Emptied] = set()
+        try:
+            return {manifest_id: self._delete(manifest_id, proof, emptied) for manifest_id in manifest_ids}
+        finally:
+            for one in sorted(emptied, key=lambda one: len(one.folder.parts), reverse=True):
+                self._prune(*one)
+
+    def _prune(self, folder: PurePosixPath, dir: str, group_depth: int | None) -> None:
+        """Remove the folder and those above it while they are empty and belong to the task or its group. Sync the next one."""
+        depth = len(PurePosixPath(dir).parts) if group_depth is None else group_depth
+
+        def is_own(path: PurePosixPath) -> bool:
+            return len(path.parts) > depth or (group_depth is not None and has_owner(self._root / path, MADE_FOR_GROUP))
+
+        with self._publisher.folders_lock:
+            while is_own(folder) and _remove_empty(self._root, folder):
+                folder = folder.parent
+        with suppress(FileNotFoundError):
+            if (self._root / folder).is_dir():
+                sync_path(self._root / folder)
+
+    def _delete(self, manifest_id: str, proof: Proof | None, emptied: set[_Emptied]) -> list[str]:
         if (manifest := self._manifests.get(manifest_id)) is None:
             return []
-        kept, folders = [], set()
+        kept = []
         for number, entry in enumerate(manifest.files, 1):
             if proof and time.time() > proof.valid_until:
                 raise NotReady("file_error.old_proof")
@@ -438,22 +478,7 @@ class StoredFiles:
                 except NotFound:
                     if not self._manifests.files_of(manifest_id, number).get(number, entry).claim:
                         continue
-            folders.add(PurePosixPath(entry.path).parent)
-        group_depth = manifest.naming.group_depth
-        depth = len(PurePosixPath(manifest.dir).parts) if group_depth is None else group_depth
-
-        def is_own(folder: PurePosixPath) -> bool:
-            return len(folder.parts) > depth or (
-                group_depth is not None and has_owner(self._root / folder, MADE_FOR_GROUP)
-            )
-
-        for folder in sorted(folders, key=lambda path: len(path.parts), reverse=True):
-            with self._publisher.folders_lock:
-                while is_own(folder) and _remove_empty(self._root, folder):
-                    folder = folder.parent
-            with suppress(FileNotFoundError):
-                if (self._root / folder).is_dir():
-                    sync_path(self._root / folder)
+            emptied.add(_Emptied(PurePosixPath(entry.path).parent, manifest.dir, manifest.naming.group_depth))
         return kept
 
     def _is_lent(self, manifest: Manifest, entry: ManifestFile, proof: Proof | None) -> bool:
@@ -580,6 +605,81 @@ class StoredFiles:
                     remove(folder)
 
         await in_thread("storage.cannot_delete", discard)
+
+    # -- batches of small files -----------------------------------------------------------------------------------
+
+    async def small_files(self, request: BatchRequest) -> dict[str, SmallFile]:
+        """Return by manifest those of the files whose fingerprints prove that they are intact."""
+
+        def read() -> dict[str, SmallFile]:
+            found, room = {}, MAX_BATCH_BYTES
+            with self._manifests.current():
+                entries = {key: self._manifests.files_of(key, 1).get(1) for key in request.manifests}
+            for key, entry in entries.items():
+                if entry and entry.size <= min(room, BLOCK_BYTES) and entry.is_hashed and not entry.is_doubted:
+                    with suppress(AriaClusterError), closing(self._open(entry)) as file:
+                        if file.is_trusted:
+                            data = file.pread(0, entry.size) if request.with_data else b""
+                            found[key] = SmallFile(entry.name, entry.modified, entry.digests, entry.fingerprint, data)
+                            room -= len(data)
+            return found
+
+        return await _read(read) if request.folder == self.folder else {}
+
+    async def add_small_files(self, files: Sequence[tuple[Manifest, SmallFile]], min_free: int) -> dict[str, str]:
+        """Publish the files of new manifests together. Return the paths of those that have succeeded, by manifest."""
+        needed = min_free + sum(len(file.data) for _, file in files)
+
+        @cache
+        def parent_for(dir: str) -> Path | None:
+            missing_folders(self._root, dir)
+            (parent := self._folder.staging_for(dir) / _INCOMING).mkdir(exist_ok=True)
+            return parent if shutil.disk_usage(parent).free >= needed else None
+
+        def publish() -> dict[str, str]:
+            planned: dict[Path, Manifest] = {}
+            reserved: set[str] = set()
+            for manifest, file in files:
+                digest = hashlib.sha256(file.data).digest() if file.data else b""
+                with suppress(Unavailable):
+                    if digest != file.digest or manifest.naming.overwrites or not (parent := parent_for(manifest.dir)):
+                        continue
+                    (incoming := parent / self._folder.of_task(manifest.task).name).mkdir()
+                    (staged := incoming / "1").write_bytes(file.data)
+                    set_time(staged, file.modified)
+                    entry = ManifestFile(name=file.name, size=len(file.data), modified=0, digests=digest)
+                    planned[staged] = self._publisher.plan(
+                        replace(manifest, files=(entry,)), {1: staged}, incoming, reserved
+                    )
+            try:
+                list(SYNC_POOL.map(sync_path, [*planned, *(staged.parent for staged in planned)]))
+            except OSError:  # Linux reports a lost write only once, so the next try must not use these files
+                for staged in planned:
+                    remove(staged)
+                raise
+            paths = {}
+            for staged, result in zip(planned, self._publisher.publish_all(list(planned.values())), strict=True):
+                if isinstance(result, Manifest):
+                    remove(staged.parent)
+                    paths[result.id] = result.files[0].path
+            return paths
+
+        return await in_thread("storage.cannot_publish", publish)
+
+    async def staged_among(self, task_ids: Sequence[str]) -> set[str]:
+        """Like `is_staged`, for many tasks."""
+        return set(await _read(os.listdir, self._folder.staging)).intersection(task_ids)
+
+    async def drop_all(self, manifest_ids: Sequence[str], proof: Proof) -> list[str]:
+        """Like `delete`, for many manifests. Forget and return those of which no file stays."""
+
+        def drop() -> list[str]:
+            with self._publisher.folders_lock, self._manifests.current():  # in the publisher's order
+                gone = [key for key, kept in self._delete_all(manifest_ids, proof).items() if not kept]
+                self._manifests.forget(gone)
+            return gone
+
+        return await in_thread("storage.cannot_delete", drop)
 
 
 def _has_ctime(status: os.stat_result) -> bool:

@@ -338,7 +338,7 @@ class IncomingFiles:
                 try:
                     os.truncate(path, file.size)
                     if file.modified:
-                        _set_time(path, file.modified)
+                        set_time(path, file.modified)
                     sync_path(path)
                 except OSError:
                     remove(path)  # Linux reports a lost write only once
@@ -388,7 +388,7 @@ def _hash_block(folder: Path, path: str, size: int, block: int) -> bytes:
         return block_digests(file.fileno(), size, block, 1)
 
 
-def _set_time(path: Path, modified: int) -> None:
+def set_time(path: Path, modified: int) -> None:
     try:
         os.utime(path, ns=(modified, modified))
     except PermissionError:  # a network share whose files all belong to another user

@@ -16,7 +16,7 @@ from ariacluster_node.cluster.peer_messages import (
     decode_report,
     encode,
 )
-from ariacluster_node.storage.interface import Listing
+from ariacluster_node.storage.interface import BatchRequest, Listing, SmallFile
 from ariacluster_node.system.node_info import JoinRequest, JoinResponse, NodeInfo
 from ariacluster_node.worker.heartbeats import LeaderStream
 
@@ -96,6 +96,9 @@ class FakePeerClient:
             self._concurrent_blocks -= 1
         self.blocks.append((ref.task_id, number, offset, length))
         return self.damage(data)
+
+    async def fetch_batch(self, api_address: str, request: BatchRequest) -> dict[str, SmallFile]:
+        return await (await self._call("fetch_batch", api_address)).task_files.small_files(request)
 
     async def check_group(self, api_address: str, group_id: str) -> None:
         await (await self._call("check_group", api_address)).task_files.check_group(group_id)
