@@ -18,6 +18,7 @@ from tests.integration.files.steps import (
     LARGE,
     PATIENCE_S,
     SHARED_NODES,
+    SMALL,
     ask,
     completed,
     delete,
@@ -46,13 +47,18 @@ class Source:
     async def serve(self, request: web.Request) -> web.Response:
         if (path := request.match_info["path"]) in self.files:
             if path == "last":
-                await self.is_released.wait()
+                return web.Response(body=self._held(), headers={"Content-Length": str(len(self.files[path]))})
             return web.Response(
                 body=self.files[path], headers={"ETag": f'"{hashlib.sha256(self.files[path]).hexdigest()}"'}
             )
         names = {"".join(one[len(path) :].partition("/")[:2]) for one in self.files if one.startswith(path)}
         links = "".join(f'<a href="{quote(name)}">{name}</a>' for name in sorted(names))
         return web.Response(text=f"<title>Index of {request.path}</title>{links}", content_type="text/html")
+
+    async def _held(self) -> AsyncIterator[bytes]:
+        yield self.files["last"][:-1]
+        await self.is_released.wait()
+        yield self.files["last"][-1:]
 
     async def add(self, target: Node, **defaults: Any) -> Any:
         return (
@@ -172,7 +178,7 @@ async def test_downloader_that_keeps_a_copy_gives_it_the_exact_name(cluster: Clu
 @pytest.mark.parametrize("copies", [1, 2])
 async def test_file_deleted_meanwhile_is_back_at_completion(cluster: Cluster, source: Source, copies: int) -> None:
     a = cluster.nodes[0]
-    source.files["last"] = b"slow"
+    source.files["last"] = bytes(SMALL)
     group = await source.add(a, node=a.name, copies=copies)
     await source.has(a, TREE)
     (source.on(a) / "config.json").unlink()
@@ -212,7 +218,7 @@ async def test_nodes_that_share_a_folder_count_as_one(cluster: Cluster, source: 
 
 async def test_folder_is_whole_elsewhere_if_a_keeper_is_drained_halfway(cluster: Cluster, source: Source) -> None:
     a, *others = cluster.nodes
-    source.files["last"] = b"slow"
+    source.files["last"] = bytes(SMALL)
     await source.add(a, node=a.name, copies=2)
     [keeper] = await until(lambda: [one for one in others if source.on(one).exists()], "a copy", timeout=PATIENCE_S)
     await ask(a, "POST", f"/nodes/{keeper.name}/drain")

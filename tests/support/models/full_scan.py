@@ -23,6 +23,7 @@ def check(state: ClusterState) -> None:
     assert len({row.seq for row in rows.values()}) == len(rows), "two rows share a seq"
     assert all(row.seq < state.next_seq for row in rows.values())
     assert dict(state.order) == {row.seq: row.id for row in rows.values()}
+    rows = {row.id: row for row in rows.values() if not row.is_group}
     for task_state in TaskState:
         expected = {row.seq: row.id for row in rows.values() if row.state is task_state}
         assert state.by_state[task_state] == SortedDict(expected), f"by_state[{task_state}]"

@@ -12,7 +12,7 @@ from ariacluster_node.storage.manifests import Manifest
 from ariacluster_node.storage.staging import LocalDownloadStorage
 from ariacluster_node.storage.stored_files import Proof
 
-from .steps import below, edit
+from .steps import below, edit, write
 
 FILE = SmallFile("", 10**18, hashlib.sha256(b"data").digest(), "", b"data")
 
@@ -23,7 +23,7 @@ def arriving(number: int, name: str, data: bytes = FILE.data) -> tuple[Manifest,
 
 
 async def test_bad_files_are_left_out_of_their_batch(folders: LocalDownloadStorage, root: Path) -> None:
-    (root / "taken").write_bytes(b"mine")
+    write(root, {"taken": b"mine"})
     files = [arriving(1, "damaged", b"dada"), arriving(2, "../outside"), arriving(3, "taken"), arriving(4, "good")]
     assert await folders.files.add_small_files(files, min_free=2**62) == {}
     assert await folders.files.add_small_files(files, min_free=0) == {"4": "good"}
