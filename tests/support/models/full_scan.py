@@ -139,7 +139,7 @@ def _by_itself(spec: TaskSpec) -> int:
 
 def _check_queue(state: ClusterState) -> None:
     queue = state.queue
-    pending = {row.id: row for row in state.tasks.values() if row.state is TaskState.PENDING}
+    pending = {row.id: row for row in state.tasks.values() if row.state is TaskState.PENDING and not row.is_group}
     assert len(queue) == len(pending)
     assert queue._waiting == pending
     delayed = list(queue._delayed)
