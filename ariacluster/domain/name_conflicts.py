@@ -8,7 +8,7 @@ from ariacluster.domain.task import Task
 FILE_EXISTS, NAME_TAKEN = 13, "storage.name_taken"
 """aria2's error code, and the message, for a name that is taken and must not change."""
 
-OTHER_CONTENT = f"{NAME_TAKEN}_by_other"
+OTHER_CONTENT = "storage.name_taken_by_other"
 """The message if the same content would have been accepted. Checks for `NAME_TAKEN` match it, too."""
 
 
