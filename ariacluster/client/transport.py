@@ -11,7 +11,7 @@ import ssl
 import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
@@ -91,6 +91,9 @@ READ_SIZE = 65_536
 MAX_RESPONSE_BYTES = 64 * 1024 * 1024
 """Limit of a response that is not a file. A page of the largest tasks has half of that."""
 
+MAX_EXTENSIONS = 120
+"""A patient request ends after ten minutes with the default deadline."""
+
 STREAM_TIMEOUT_S = 90.0
 """Seconds without data after which a file transfer fails. The transfer may take hours."""
 
@@ -138,6 +141,8 @@ class Transport:
         self.deadline = deadline
         self.token = token
         self.is_stale = False
+        self.is_patient = False
+        """Wait for a response beyond the deadline, as long as the node answers other requests."""
         self._client_name = client
         self._as_owner = as_owner
         self._quota = quota
@@ -251,9 +256,24 @@ class Transport:
         seconds: float,
     ) -> Response:
         target = f"{path}?{urlencode(query)}" if query else path
-        async with asyncio.timeout(max(seconds, 0.1)), self._open(method, target, headers or {}, body) as response:
-            self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
-            return await _read_all(response)
+        async with asyncio.timeout(max(seconds, 0.1)) as timeout:
+            watch = asyncio.create_task(self._extend_while_alive(timeout)) if self.is_patient else None
+            try:
+                async with self._open(method, target, headers or {}, body) as response:
+                    self.is_stale = response.headers.get(routes.STALE.lower()) == "true"
+                    return await _read_all(response)
+            finally:
+                if watch:
+                    watch.cancel()
+                    await asyncio.wait([watch])
+
+    async def _extend_while_alive(self, timeout: asyncio.Timeout) -> None:
+        for _ in range(MAX_EXTENSIONS):
+            await asyncio.sleep(self.deadline / 2)
+            with suppress(AriaClusterError, ConnectFailed, h11.RemoteProtocolError, OSError):
+                async with self._open("GET", routes.STATUS, {}, None) as response:
+                    if response.status == 200 and not timeout.expired():
+                        timeout.reschedule(asyncio.get_running_loop().time() + self.deadline)
 
     @asynccontextmanager
     async def _open(

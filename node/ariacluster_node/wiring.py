@@ -77,6 +77,7 @@ from ariacluster_node.system.peer_tls import PeerTls
 from ariacluster_node.tasks.actions import TaskActions
 from ariacluster_node.tasks.bulk_actions import BulkActions
 from ariacluster_node.tasks.contents import TaskContents
+from ariacluster_node.tasks.group_actions import GroupActions
 from ariacluster_node.tasks.live_details import LiveDetails
 from ariacluster_node.tasks.localhost_links import LocalhostLinks
 from ariacluster_node.tasks.query import TaskIndex, TaskQuery
@@ -309,8 +310,6 @@ class Wiring:
         self.node_actions = node_actions = NodeActions(replica, node_status, clock)
         localhost_links = None if self.settings.allow_local or self.settings.witness else self.localhost_links
         self.submissions = Submissions(replica, local_node, clock, self.credentials, self.documents, localhost_links)
-        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, clock)
-        task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
         self.cluster_status = ClusterStatus(
             replica,
             node_status,
@@ -328,6 +327,9 @@ class Wiring:
         self.task_files = TaskFiles(
             replica, self.cluster_status, adapters.downloader, adapters.stored_files, self.copy_keeper, peer_client
         )
+        group_actions = GroupActions(replica, self.submissions, self.task_files.refresh_group)
+        self.task_actions = task_actions = TaskActions(replica, node_status, self.submissions, group_actions, clock)
+        task_query = TaskQuery(replica, task_actions, node_actions, TaskIndex(replica, node_status, clock), clock)
         self.group_completion = GroupCompletion(replica, self.task_files)
         self.contents = TaskContents(self.documents, self.task_files)
         self.groups = Groups(

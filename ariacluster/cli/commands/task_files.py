@@ -74,7 +74,7 @@ async def get(
                 def show(done: int, total: int, bar: object = bar) -> None:
                     progress.update(bar, completed=done, total=total)  # type: ignore[arg-type]
 
-                length = await _save(client, files.id, file.index, target, show)
+                length = await _save(client, file.task or files.id, 1 if file.task else file.index, target, show)
                 saved.append(SavedFile(str(target), length))
                 progress.remove_task(bar)
     if not invocation.output.for_people:

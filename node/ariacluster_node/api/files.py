@@ -38,6 +38,7 @@ from ariacluster_node.api.route_declarations import (
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
 from ariacluster_node.cluster.peer_client import PeerResponse, error_of_peer
+from ariacluster_node.files.group_files import locate
 from ariacluster_node.files.share_links import ShareLinks
 from ariacluster_node.files.task_files import FileContent, TaskFiles, archive_name
 
@@ -101,7 +102,8 @@ async def get_file(request: web.Request) -> web.StreamResponse:
     task_id, index = full_task_id(request.match_info["id"]), _parse_index(request.match_info["index"], "index")
     check_query(request, "inline", "fresh")
     services = await read_services(request)
-    return await _respond_with_file(request, services.task_actions.find(task_id), index)
+    task, index = await locate(services.replica.state, services.task_actions.find(task_id), index)
+    return await _respond_with_file(request, task, index)
 
 
 async def _respond_with_file(request: web.Request, task: Task, index: int) -> web.StreamResponse:
@@ -183,7 +185,8 @@ async def share(request: web.Request) -> web.Response:
     body = await parse_body(request, requests.ShareRequest)
     services = await write_services(request)
     task = services.task_actions.find(request.match_info["id"])
-    token, expires_at = await request.app[SHARE_LINKS].create(task, body.file, body.expires_in)
+    task, file = await locate(services.replica.state, task, body.file, "file") if body.file else (task, 0)
+    token, expires_at = await request.app[SHARE_LINKS].create(task, file, body.expires_in)
     # The link keeps the host name that the client used, unless that would lead other machines to themselves.
     scheme = "https" if host_check.is_https(request.scheme, request.headers) else "http"
     origin = services.local_node.member.api_url if _is_loopback(request.host) else f"{scheme}://{request.host}"

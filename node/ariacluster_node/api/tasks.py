@@ -54,6 +54,7 @@ from ariacluster_node.api.route_declarations import (
     needs,
 )
 from ariacluster_node.api.services import SERVICES, read_services, write_services
+from ariacluster_node.system.concurrency import finish
 
 routes = Routes()
 
@@ -160,7 +161,7 @@ async def bulk(request: web.Request) -> web.Response:
         services = await write_services(request, fall_back=True)
         if body.action == "move":
             await services.heartbeats.refresh()
-        return json_response(await services.bulk_actions.run_action(body))
+        return json_response(await finish(services.bulk_actions.run_action(body)))
 
 
 @routes.operation(

@@ -2,7 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState
+from ariacluster.domain.errors import Conflict
+from ariacluster.domain.member import Member
+from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, name_of
 from ariacluster.domain.task_validation import is_document
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, Retry, WantCopy
@@ -117,6 +119,19 @@ def repair_command(task: Task, folders: Folders, destinations: Sequence[str] = (
                 task.id, folder, CopyJob.DELIVERY if folder in target_folders(task, folders) else CopyJob.USER
             )
     return None
+
+
+def folder_to_leave(task: Task, held: list[str], target: Member, source: Member | None) -> str:
+    """Return the folder that a move empties, by default the first that has `held` the files. Raises `Conflict` if none can."""
+    if source is not None and source.folder not in held:
+        raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")
+    folder = source.folder if source else next((one for one in held if one != target.folder), "")
+    if folder == target.folder or held == [target.folder]:
+        raise Conflict("file_error.same_node", node=target.name)
+    count = task.spec.copies or 1
+    if not isinstance(count, int) or (target.folder in held and len(held) <= count):
+        raise Conflict("file_error.needed", name=name_of(task))
+    return folder
 
 
 def stored_folders(task: Task, folders: Folders) -> set[str]:

@@ -3,7 +3,8 @@
 A link is signed with the lock's key, or with the cluster's key while that is open and everybody can read the files anyway.
 So every node can check it, only its expiry is stored, and locking ends all links. The signature includes the
 task's `link_revision`: raising that revokes all links of the task. It also includes the id of the manifest, so a link never
-leads to files that were downloaded again.
+leads to files that were downloaded again. Likewise, a link to a group ends when a sync changes the group. Revoking a group's
+links includes those of its files.
 """
 
 import hmac
@@ -14,6 +15,7 @@ from typing import NamedTuple
 
 from ariacluster.domain.errors import Conflict, NotFound, NotReady
 from ariacluster.domain.task import Task, name_of
+from ariacluster_node.files.group_files import whole_folders
 from ariacluster_node.state.commands import RecordShare, RevokeLinks
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
@@ -41,15 +43,17 @@ class ShareLinks:
 
     async def create(self, task: Task, file: int, seconds: int) -> tuple[str, int]:
         """Return a token for a file (0: all files) of a completed task, and its expiry in ms since the epoch."""
-        if task.result is None:
+        if task.is_group:
+            whole_folders(self._replica.state, task)
+        elif task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
-        if task.is_dry_run:
+        elif task.is_dry_run:
             raise NotFound("file_error.dry_run")
-        if file > task.result.file_count:
+        elif file > task.result.file_count:
             raise NotFound(
                 "file_error.number", name=name_of(task), index=file, count=task.result.file_count, field="file"
             )
-        if task.result.file_count == 1:
+        elif task.result.file_count == 1:
             file = 1
         expires_at = self._clock.now() // 1000 + seconds
         await self._replica.change(RecordShare(task.id, expires_at * 1000))
@@ -80,6 +84,10 @@ class ShareLinks:
             raise NotReady("file_error.no_cluster")
         manifest = task.result.manifest if task.result else "none"
         signed = b"share link" + content + task.link_revision.to_bytes(8, "big") + manifest.encode()
+        if task.is_group:
+            signed += f" {task.attempt}".encode()
+        elif group := self._replica.state.tasks.get(task.spec.parent):
+            signed += f" {group.link_revision}".encode()
         return hmac.digest(key, signed, "sha256")[:_SIGNATURE_BYTES]
 
 

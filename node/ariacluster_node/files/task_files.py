@@ -14,15 +14,17 @@ from ariacluster.protocol.resources import NamedId, TaskFileResource, TaskFilesR
 from ariacluster_node.aria2.interface import Detail, DetailFile, Downloader
 from ariacluster_node.cluster.peer_client import FilesRef, PeerClient, PeerResponse
 from ariacluster_node.cluster.status import ClusterStatus
-from ariacluster_node.files.copy_keeper import CopyKeeper
+from ariacluster_node.files.copy_keeper import TASKS_PER_STEP, CopyKeeper
+from ariacluster_node.files.group_files import numbered_tasks, whole_folders
 from ariacluster_node.files.running_files import RunningFile, next_gap, pieces_of, read_blocks
 from ariacluster_node.files.zip_archive import zip_files
 from ariacluster_node.state.api_resources import offline_message
-from ariacluster_node.state.file_locations import folders_of, readers_of
+from ariacluster_node.state.file_locations import folders_of, readers_of, size_of
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.storage.interface import BatchRequest, ListedFile, Listing, SmallFile, Source
+from ariacluster_node.storage.manifests import ManifestFile
 from ariacluster_node.storage.stored_files import LocalFile, StoredFiles
-from ariacluster_node.system.response_budget import fitting
+from ariacluster_node.system.response_budget import ResponseBudget, fitting
 
 HEADERS_TIMEOUT_S = 3.0
 """Seconds until the next node is asked for a file. One that has lost its power does not end an open connection."""
@@ -78,6 +80,8 @@ class TaskFiles:
 
     async def list_files(self, task: Task, *, relayed: bool) -> TaskFilesResource:
         """List the task's files. If their node is offline, list what the cluster knows of them."""
+        if task.is_group:
+            return await self._list_group(task)
         if task.is_dry_run or not _has_files(task):
             return TaskFilesResource(id=task.id, complete=task.is_dry_run)
         with suppress(Unavailable):
@@ -152,17 +156,22 @@ class TaskFiles:
         """Return the ids of the online nodes that have the files: those with intact copies first, and of them this one.
         A `relayed` request is not passed on again.
 
-        `NotFound` if there are no files, `Unavailable` if all their nodes are offline.
+        `NotFound` if there are no files, `Unavailable` if all their nodes are offline, `Conflict` if none has a whole group.
         """
         me = self._replica.node_id
-        readers = readers_of(task, folders_of(self._replica.state.members))
-        intact = {copy.folder for copy in task.copies if copy.state is CopyState.STORED}
+        folders = folders_of(self._replica.state.members)
+        if task.is_group:
+            intact = whole_folders(self._replica.state, task)
+            readers = [member for folder in intact if folder in folders for member in folders[folder].members]
+        else:
+            intact = [copy.folder for copy in task.copies if copy.state is CopyState.STORED]
+            readers = readers_of(task, folders)
         nodes = [one.id for one in sorted(readers, key=lambda one: (one.folder not in intact, one.id != me))]
         if task.is_dry_run:
             raise NotFound("file_error.dry_run")
         if relayed and me not in nodes:
             raise NotReady("file_error.moved")
-        if not _has_files(task):
+        if not (task.is_group or _has_files(task)):
             raise NotFound("file_error.none", name=name_of(task), state=task.state)
         online = [
             node for node in nodes if node == me or not (relayed or self._cluster_status.node(node).status == "offline")
@@ -221,17 +230,13 @@ class TaskFiles:
 
     async def archive(self, task: Task, indexes: Collection[int]) -> ArchiveContent:
         """Return a zip archive of these files of a completed task on this node, of all if `indexes` is empty."""
+        if task.is_group:
+            return await self._archive_group(task, indexes)
         if task.result is None:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         for index in indexes:
             _check_number(task, index, task.result.file_count, "files")
-        async with self._checking(task):
-            files, faults, _ = await self._stored_files.check(task.result.manifest)
-            chosen = {number: file for number, file in files.items() if not indexes or number in indexes}
-            if fault := next(
-                (faults[n] for n in chosen if n in faults), None if files else self._stored_files.unknown()
-            ):
-                raise fault
+        chosen = await self._intact_files(task, task.result.manifest, indexes)
         length, blocks = await zip_files(chosen, partial(self._stored_files.open_now, task.result.manifest))
         return ArchiveContent(archive_name(task), length, blocks)
 
@@ -261,6 +266,74 @@ class TaskFiles:
         if (copy := task.copy_in(self._stored_files.folder)) and copy.state is not CopyState.STORED:
             self._keeper.notice([task.id])
 
+    async def _intact_files(self, task: Task, manifest: str, indexes: Collection[int] = ()) -> dict[int, ManifestFile]:
+        """Return these files of a task on this node, by default all, or raise the fault of one."""
+        async with self._checking(task):
+            files, faults, _ = await self._stored_files.check(manifest)
+            chosen = {number: file for number, file in files.items() if not indexes or number in indexes}
+            if fault := next(
+                (faults[n] for n in chosen if n in faults), None if files else self._stored_files.unknown()
+            ):
+                raise fault
+        return chosen
+
+    async def _archive_group(self, group: Task, indexes: Collection[int]) -> ArchiveContent:
+        tasks, count = [], 0
+        async for task, numbers in numbered_tasks(self._replica.state, group):
+            if task.result is None:
+                raise Conflict("group.changed")
+            count += len(numbers)
+            if not indexes or any(number in indexes for number in numbers):
+                tasks.append((task, task.result.manifest, numbers))
+        _check_number(group, max(indexes, default=1), count, "files")
+        chosen, sources = {}, {}
+        for start in range(0, len(tasks), TASKS_PER_STEP):
+            step = tasks[start : start + TASKS_PER_STEP]
+            intact = await self._stored_files.intact_among([manifest for _, manifest, _ in step])
+            for task, manifest, numbers in step:
+                files = intact[manifest].files if manifest in intact else await self._intact_files(task, manifest)
+                for index, (number, file) in zip(numbers, files.items(), strict=False):
+                    if not indexes or index in indexes:
+                        path = task.spec.path if task.spec.listed else file.path
+                        chosen[index] = msgspec.structs.replace(file, name=path.removeprefix(f"{group.spec.dir}/"))
+                        sources[index] = manifest, number
+        length, blocks = await zip_files(chosen, lambda index: self._stored_files.open_now(*sources[index]))
+        return ArchiveContent(archive_name(group), length, blocks)
+
+    async def _list_group(self, group: Task) -> TaskFilesResource:
+        """List the files as the table has them, with the node that has the most."""
+        if is_completed := group.state is TaskState.COMPLETED:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self.refresh_group(group), REFRESH_TIMEOUT_S)
+        state, budget = self._replica.state, ResponseBudget()
+        stored = state.groups[group.id].stored if group.id in state.groups else {}
+        if not (holders := [member for member in state.members.values() if member.folder in stored]):
+            return TaskFilesResource(id=group.id)
+        seen = {member.id: self._cluster_status.node(member.id) for member in holders}
+        online = {member.folder for member in holders if seen[member.id].status != "offline"}
+        best = max(holders, key=lambda member: (stored[member.folder], seen[member.id].status != "offline"))
+        files: list[TaskFileResource] = []
+        count = total_bytes = 0
+        async for task, numbers in numbered_tasks(state, group):
+            count, total_bytes = count + len(numbers), total_bytes + size_of(task)
+            is_readable = any(copy.state is CopyState.STORED and copy.folder in online for copy in task.copies)
+            for index, entry in zip(numbers, await self._entries(task, best.folder), strict=False):
+                file = _file(group, index, entry.path, entry.length, entry.length if is_readable else 0)
+                if budget.admit(file := msgspec.structs.replace(file, task=task.id if len(numbers) == 1 else "")):
+                    files.append(file)
+        listing = self._listing(group, best.id, [], count, total_bytes)
+        listing = msgspec.structs.replace(listing, files=files, complete=is_completed)
+        return listing if best.folder in online else self._offline(listing, best.id)
+
+    async def _entries(self, task: Task, folder: str) -> tuple[FileEntry, ...]:
+        """Return the files that a task has or will have in its group's folder, as far as they are known."""
+        if task.spec.listed or task.result is None:
+            return (FileEntry(f"{task.spec.dir}/{task.spec.out or name_of(task)}", size_of(task)),)
+        if len(task.result.files) < task.result.file_count:
+            with suppress(AriaClusterError):
+                return await self.published(task)
+        return task.files_in(task.copy_in(folder))
+
     async def _local_files(self, task: Task) -> list[TaskFileResource]:
         if task.result is None:
             detail = await self._downloader.detail(task.id)
@@ -275,7 +348,9 @@ class TaskFiles:
         """Return what the replicated state has about the files of another node."""
         result = task.result or Result(total_bytes=0, file_count=0)
         files = [_file(task, index, file.path, file.length, 0) for index, file in enumerate(task.files_in(), 1)]
-        listing = self._listing(task, node, files, result.file_count, result.total_bytes)
+        return self._offline(self._listing(task, node, files, result.file_count, result.total_bytes), node)
+
+    def _offline(self, listing: TaskFilesResource, node: str) -> TaskFilesResource:
         seen = self._cluster_status.node(node)
         return msgspec.structs.replace(
             listing, online=False, last_seen=seen.last_seen, offline_reason=seen.offline_reason

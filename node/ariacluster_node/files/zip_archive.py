@@ -39,5 +39,15 @@ def _archive(files: Mapping[int, ManifestFile], open_file: Callable[[int], Store
 
 async def _blocks(archive: Iterable[bytes]) -> AsyncIterator[bytes]:
     parts = iter(archive)
-    while (data := await in_thread("storage.cannot_read", next, parts, None)) is not None:
+
+    def next_block() -> bytes:
+        # A small file has three parts, and a trip to a thread takes longer than reading it.
+        block = bytearray()
+        for part in parts:
+            block += part
+            if len(block) >= READ_BYTES:
+                break
+        return bytes(block)
+
+    while data := await in_thread("storage.cannot_read", next_block):
         yield data

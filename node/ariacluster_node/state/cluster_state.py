@@ -29,9 +29,9 @@ from ariacluster_node.state.queue import PendingQueue, QueueKey, queue_key, requ
 from ariacluster_node.system.access import Invitation, Lock
 from ariacluster_node.system.node_info import Membership
 
-MAX_REMOVED_IDS = 65_536
+MAX_REMOVED_IDS = 262_144
 """Minimum number of removed task ids that are remembered. A new task must not reuse one, because a node may still have
-the old task's files."""
+the old task's files. It exceeds `MAX_TASKS`, so that a node that was offline deletes all files of the largest group."""
 
 DROP_BATCH = 4096
 """Number of oldest items that are dropped together: finding the first key of a dict passes over all deleted ones. (An
@@ -192,6 +192,10 @@ class ClusterState:
         """Yield the groups in order of submission."""
         found = (task for task in map(self.tasks.get, self.groups) if task and task.is_group)
         return iter(sorted(found, key=lambda group: group.seq))
+
+    def file_ids(self, group_id: str) -> list[str]:
+        """Return the ids of a group's files in order of submission."""
+        return list(map(files.ids.__getitem__, files.ids)) if (files := self.groups.get(group_id)) else []
 
     def assigned_to(self, node: str) -> Iterator[Task]:
         """Yield the tasks that are assigned to `node`, in queue order."""

@@ -155,7 +155,8 @@ def _edit(state: ClusterState, group: Task, command: Edit, at: int) -> Outcome:
         return None
     if spec_hash(old) != command.expected_hash or new.group is None or new.parent or new.path != old.path:
         return CHANGED
-    state.put(replace(group, spec=new, updated_at=at))
+    is_confirmed = group.is_confirmed and new.deliver_to == old.deliver_to
+    state.put(replace(group, spec=new, is_confirmed=is_confirmed, updated_at=at))
     return None
 
 

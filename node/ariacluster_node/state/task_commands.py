@@ -358,7 +358,7 @@ def _replace_file(state: ClusterState, task: Task, command: ReplaceFile, at: int
 
 def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     old, new = task.spec, command.spec
-    if (task.state in FINAL or task.result) and not (task.state in DOWNLOADED and _may_edit_downloaded(task, new)):
+    if (task.state in FINAL or task.result) and not _may_edit_finished(task, new):
         return Refusal("invalid_transition", message("refused.not_editable", id=command.task, state=task.state))
     if old == new:
         return None
@@ -366,7 +366,7 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
         return Refusal("conflict", message("refused.edited", id=command.task))
     if state.spec_bytes >= MAX_SPEC_BYTES and spec_size(new) > spec_size(old):
         return Refusal("too_many_tasks", message("refused.too_many_tasks", n=len(state.tasks)))
-    if task.state in DOWNLOADED:
+    if task.state in DOWNLOADED or task.result:
         return file_commands.edit_delivery(state, task, new, at)
     fields: dict[str, Any] = {
         "spec": new,
@@ -387,11 +387,16 @@ def _edit(state: ClusterState, task: Task, command: Edit, at: int) -> Outcome:
     return None
 
 
-def _may_edit_downloaded(task: Task, new: TaskSpec) -> bool:
-    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter."""
+def _may_edit_finished(task: Task, new: TaskSpec) -> bool:
+    """Return whether the edit changes only the task's delivery, how it seeds, and limits that no longer matter. A file
+    of a group follows its group in any state, because a retry or sync may download it again."""
     old = task.spec
     # A new proxy could read the passkeys in its torrent.
     is_safe = not (task.torrent and task.torrent.has_secrets) or credential_detection.has_same_route(old, new)
+    if old.parent and new.deliver_to:
+        return is_safe and file_commands.files_hash(old) == file_commands.files_hash(new)
+    if task.state not in DOWNLOADED:
+        return False
     if task.seeding:
         is_allowed = have_same_files(old.options, new.options)
     else:  # aria2 clients see a delivery as an active download, but it is too late to seed

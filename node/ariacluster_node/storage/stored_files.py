@@ -193,13 +193,13 @@ class StoredFiles:
         """Check the files as far as that is possible without reading them. There are none if the manifest is unknown."""
         return await _read(self._look, manifest_id)
 
-    async def intact_among(self, manifest_ids: Iterable[str]) -> set[str]:
+    async def intact_among(self, manifest_ids: Iterable[str]) -> dict[str, Findings]:
         """Return the manifests whose files all have their fingerprints."""
 
-        def look() -> set[str]:
+        def look() -> dict[str, Findings]:
             with self._manifests.current():
                 found = {manifest_id: self._look(manifest_id) for manifest_id in manifest_ids}
-            return {key for key, (files, faults, unsure) in found.items() if files and not (faults or unsure)}
+            return {key: one for key, one in found.items() if one.files and not (one.faults or one.unsure)}
 
         return await _read(look)
 

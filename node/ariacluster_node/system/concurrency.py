@@ -3,7 +3,7 @@
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, TypeVar
@@ -118,14 +118,19 @@ async def finish_in_thread(work: Callable[..., T], *arguments: object, in_slot: 
     """Like `asyncio.to_thread`, but in the client's `thread_slot`. If cancelled, wait for the end of the work: a thread can't
     be stopped, so a client could otherwise get around its limits by hanging up."""
     async with holding_thread_slot() if in_slot else nullcontext():
-        future = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
-        try:
-            return await asyncio.shield(future)
-        except asyncio.CancelledError:
-            await asyncio.gather(future, return_exceptions=True)
-            raise
-        finally:
-            del future  # its error refers to this frame, and the cycle would keep the arguments in memory
+        return await finish(asyncio.to_thread(work, *arguments))
+
+
+async def finish(work: Awaitable[T]) -> T:
+    """Return the result of the work. If cancelled, wait for its end first; a second cancellation stops it."""
+    future = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(future)
+    except asyncio.CancelledError:
+        await asyncio.gather(future, return_exceptions=True)
+        raise
+    finally:
+        del future  # its error refers to this frame, and the cycle would keep the arguments in memory
 
 
 async def _wait(tasks: list[asyncio.Task[Any]], return_when: str) -> None:

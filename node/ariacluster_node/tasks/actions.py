@@ -1,5 +1,6 @@
-"""Show, edit, pause, move, relink and remove single tasks. Responses include the caller's own changes."""
+"""Show, edit, pause, move, relink and remove tasks and groups. Responses include the caller's own changes."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -14,6 +15,7 @@ from ariacluster.protocol.resources import TaskResource
 from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
+from ariacluster_node.files.copy_placement import folder_to_leave
 from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
 from ariacluster_node.scheduler.stalled_downloads import stall_reason
@@ -23,7 +25,9 @@ from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
+from ariacluster_node.system.concurrency import in_turns
 from ariacluster_node.system.status_report import Progress
+from ariacluster_node.tasks.group_actions import GroupActions
 from ariacluster_node.tasks.submit import Submissions
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
@@ -53,17 +57,19 @@ class TaskActions:
         replica: Replica,
         node_status: NodeStatuses,
         submissions: Submissions,
+        groups: GroupActions,
         clock: Clock,
     ) -> None:
         self._replica = replica
         self._node_status = node_status
         self._submissions = submissions
+        self._groups = groups
         self._clock = clock
 
     async def edit(self, task_id: str, patch: TaskPatch) -> TaskResource:
         """Change a task's settings. Fields missing in the patch stay as they are."""
         task = self.find(task_id)
-        await self._submissions.edit(task.id, patch)
+        await (self._groups if task.is_group else self._submissions).edit(task.id, patch)
         return self.show(task.id)
 
     async def run_action(self, action: str, task_id: str) -> TaskResource:
@@ -73,6 +79,9 @@ class TaskActions:
                 "request.action", name=repr(action), valid=", ".join([*ACTIONS, "move", "relink", "keep", "trust"])
             )
         task = self.find(task_id)
+        if task.is_group:
+            await self._groups.run_action(task.id, action)
+            return self.show(task.id)
         if action == "retry":
             await self.refresh_copies([task.id])
         await self._replica.change(ACTIONS[action](task.id))
@@ -87,8 +96,15 @@ class TaskActions:
         can't run there. Needs recent status reports. The files of a completed task leave `source`, by default
         their first location, once they have arrived."""
         task = self.find(task_id)
+        if task.is_group:
+            _check_stores_files(target)
+            await self._groups.move(task.id, target, source)
+            return self.show(task.id)
         if task.result is not None:
-            return await self.copy(task.id, target, replaces=self._folder_to_leave(task, target, source))
+            if task.spec.parent:
+                raise Conflict("group.file_move", id=task.spec.parent)
+            held = [copy.folder for copy in copies_with_files(task, folders_of(self._replica.state.members))]
+            return await self.copy(task.id, target, replaces=folder_to_leave(task, held, target, source))
         for tries_left in reversed(range(MOVE_ATTEMPTS)):
             task = self.find(task.id)
             self._check_move(task, target)
@@ -115,8 +131,10 @@ class TaskActions:
             raise Conflict("file_error.unfinished", name=name_of(task), state=task.state)
         if task.is_dry_run:
             raise Conflict("file_error.dry_run")
-        if target.witness:
-            raise Conflict("file_error.witness", node=target.name)
+        _check_stores_files(target)
+        if task.is_group:
+            await self._groups.copy(task.id, target)
+            return self.show(task.id)
         if not any(copy.folder in folders_of(self._replica.state.members) for copy in task.copies):
             raise Conflict("file_error.node_removed")
         await self._replica.change(WantCopy(task.id, target.folder, CopyJob.USER, replaces))
@@ -124,14 +142,14 @@ class TaskActions:
 
     async def relink(self, task_id: str, request: RelinkRequest) -> TaskResource:
         """Give a task another link to the same file. Its partial files are kept."""
-        task = self.find(task_id)
+        task = self._find_download(task_id)
         await self._submissions.relink(task, request)
         return self.show(task.id)
 
     async def keep(self, task_id: str) -> TaskResource:
         """Accept the file of a task that failed because it looks like an error page. The node that has the file publishes it;
         if it is gone, it is downloaded again."""
-        task = self.find(task_id)
+        task = self._find_download(task_id)
 
         def command() -> Retry:
             current = self.find(task.id)
@@ -145,22 +163,37 @@ class TaskActions:
 
     async def trust(self, task_id: str, request: TrustRequest) -> TaskResource:
         """Retry a failed task with a login that other hosts get, too. Its partial files are kept."""
-        task = self.find(task_id)
+        task = self._find_download(task_id)
         await self._submissions.trust(task, request)
         return self.show(task.id)
 
     async def remove(self, task_id: str, *, data: bool = False) -> str:
         """Stop a task and remove it from the list, with `data` also its files. Return a sentence for the user."""
         task = self.find(task_id)
-        await self._replica.change(Remove(task.id, data))
-        if not data or task.result is None:
+        sizes = await self.stored_sizes([task.id] if data else [])
+        await (
+            self._groups.remove(task.id, data=data) if task.is_group else self._replica.change(Remove(task.id, data))
+        )
+        if not (data and (task.result or sizes)):
             return f"Task {task.id} removed"
-        folders, size = folders_of(self._replica.state.members), format_size(task.result.total_bytes)
+        folders = folders_of(self._replica.state.members)
         sentences = [
-            f"{node.name} deletes its files ({size})" + ("." if self._reachable(node.id) else " as soon as it is back.")
-            for node in (folders[copy.folder].keeper(task) for copy in copies_with_files(task, folders))
+            f"{node.name} deletes its files ({format_size(sizes[node.folder])})"
+            + ("." if self._reachable(node.id) else " as soon as it is back.")
+            for node in (folders[folder].keeper(task) for folder in sizes if folder in folders)
         ]
         return " ".join([f"Task {task.id} removed.", *sentences])
+
+    async def stored_sizes(self, task_ids: Iterable[str]) -> Counter[str]:
+        """Return the bytes that these tasks and groups take in each download folder."""
+        state, sizes = self._replica.state, Counter[str]()
+        folders, seen = folders_of(state.members), set()
+        async for task_id in in_turns(one for named in task_ids for one in state.file_ids(named) or [named]):
+            if task_id not in seen and (task := state.tasks.get(task_id)) and task.result:
+                seen.add(task_id)
+                for copy in copies_with_files(task, folders):
+                    sizes[copy.folder] += task.result.total_bytes
+        return sizes
 
     def find(self, task_id: str) -> Task:
         """Return a task by its id or a unique prefix of it. Raises `TaskNotFound` or `Conflict`."""
@@ -189,18 +222,10 @@ class TaskActions:
 
     # -- inside -------------------------------------------------------------------------------------------------
 
-    def _folder_to_leave(self, task: Task, target: Member, source: Member | None) -> str:
-        """Return the folder that the files of a completed task leave. Raises `Conflict` if they can't."""
-        held = [copy.folder for copy in copies_with_files(task, folders_of(self._replica.state.members))]
-        if source is not None and source.folder not in held:
-            raise Conflict("file_error.not_there", name=name_of(task), node=source.name, field="from")
-        folder = source.folder if source else next((one for one in held if one != target.folder), "")
-        if folder == target.folder or held == [target.folder]:
-            raise Conflict("file_error.same_node", node=target.name)
-        count = task.spec.copies or 1
-        if not isinstance(count, int) or (target.folder in held and len(held) <= count):
-            raise Conflict("file_error.needed", name=name_of(task))
-        return folder
+    def _find_download(self, task_id: str) -> Task:
+        if (task := self.find(task_id)).is_group:
+            raise InvalidTransition("group.is_group", id=task.id)
+        return task
 
     def _check_move(self, task: Task, target: Member) -> None:
         """Raise an error if the task can't move to `target`."""
@@ -276,3 +301,8 @@ class TaskActions:
 
     def _candidates(self) -> list[placement.Candidate]:
         return decisions.candidates(self._replica.state, self._node_status.views())
+
+
+def _check_stores_files(node: Member) -> None:
+    if node.witness:
+        raise Conflict("file_error.witness", node=node.name)

@@ -1,7 +1,7 @@
 """Run one action on all tasks that match a filter."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice, repeat
 
@@ -13,10 +13,10 @@ from ariacluster.protocol.requests import BulkRequest, TaskPatch
 from ariacluster.protocol.resources import BatchItem, BulkResult
 from ariacluster.protocol.routes import TASK_BULK_ACTIONS
 from ariacluster_node.cluster.node_actions import NodeActions
-from ariacluster_node.state.commands import Command, Refusal, Remove
-from ariacluster_node.state.file_locations import folders_of, stored_bytes
-from ariacluster_node.state.replica import MAX_IN_FLIGHT, Replica
+from ariacluster_node.state.commands import Command, Remove
+from ariacluster_node.state.replica import Replica
 from ariacluster_node.tasks.actions import ACTIONS, TaskActions
+from ariacluster_node.tasks.fan_out import CHUNK_SIZE, fan_out
 from ariacluster_node.tasks.query import TaskQuery
 from ariacluster_node.tasks.submit import check_expanded
 
@@ -26,9 +26,6 @@ COMMANDS: dict[str, Callable[[str], Command]] = {
     "delete": partial(Remove, data=True),
 }
 """Actions that are a single command. The others check each task first."""
-
-CHUNK_SIZE = 4_000
-"""Tasks per round of proposals."""
 
 MAX_AT_ONCE = 64
 """Tasks that are moved or edited at a time."""
@@ -67,7 +64,7 @@ class BulkActions:
         refused_count = 0
         found = await self._task_query.matching(selector)
         check_expanded(repeat(len(msgspec.json.encode(request.changes)), len(found)), "changes")
-        freed_bytes = self._size_of(found) if request.action == "delete" else 0
+        freed_bytes = (await self._task_actions.stored_sizes(found)).total() if request.action == "delete" else 0
         if request.dry_run:
             return BulkResult(done_count=len(found), refused_count=0, done=[], refused=[], freed_bytes=freed_bytes)
         task_ids = iter(found)
@@ -86,9 +83,17 @@ class BulkActions:
     async def _propose(self, action: str, task_ids: Sequence[str]) -> list[AriaClusterError | None]:
         if action == "retry":
             await self._task_actions.refresh_copies(task_ids)
-        commands = [COMMANDS[action](task_id) for task_id in task_ids]
-        outcomes = await self._replica.propose_many(commands, at_once=MAX_IN_FLIGHT)
-        return [by_code(one.code)(one.detail) if isinstance(one, Refusal) else None for one in outcomes]
+        groups = [task_id for task_id in task_ids if task_id in self._replica.state.groups]
+        others = [task_id for task_id in task_ids if task_id not in self._replica.state.groups]
+        outcomes = fan_out(self._replica, others, lambda task_id: [COMMANDS[action](task_id)])
+        refusals = {task_id: refusal async for task_id, refusal in outcomes}
+        for group_id in groups:
+            refusals[group_id] = await _refusal_of(
+                self._task_actions.run_action(action, group_id)
+                if action in ACTIONS
+                else self._task_actions.remove(group_id, data=action == "delete")
+            )
+        return [refusals[task_id] for task_id in task_ids]
 
     def _one_by_one(self, request: BulkRequest) -> Callable[[Sequence[str]], Awaitable[list[AriaClusterError | None]]]:
         """Return a function that moves, copies or edits tasks. Raises `InvalidInput` if the request lacks what that needs."""
@@ -108,26 +113,25 @@ class BulkActions:
             if request.changes in (None, TaskPatch()):
                 raise InvalidInput("request.no_changes", field="changes")
             change = partial(self._task_actions.edit, patch=request.changes)
-        limit = asyncio.Semaphore(MAX_AT_ONCE)
+        # A group alone has as many proposals in flight as a node allows.
+        limit, group_limit = asyncio.Semaphore(MAX_AT_ONCE), asyncio.Semaphore()
 
         async def attempt(task_id: str) -> AriaClusterError | None:
-            async with limit:
-                try:
-                    await change(task_id)
-                except AriaClusterError as error:
-                    if error.status >= 500:  # not about this task
-                        raise
-                    # The traceback would keep the data of each refused task in memory.
-                    return by_code(error.code)(error.message, field=error.field, task=error.task)
-                return None
+            async with group_limit if task_id in self._replica.state.groups else limit:
+                return await _refusal_of(change(task_id))
 
         async def run(task_ids: Sequence[str]) -> list[AriaClusterError | None]:
             return await asyncio.gather(*map(attempt, task_ids))
 
         return run
 
-    def _size_of(self, task_ids: Iterable[str]) -> int:
-        """Return the size of the tasks' files in bytes."""
-        state = self._replica.state
-        folders = folders_of(state.members)
-        return sum(stored_bytes(state.tasks[task_id], folders) for task_id in task_ids if task_id in state.tasks)
+
+async def _refusal_of(change: Awaitable[object]) -> AriaClusterError | None:
+    try:
+        await change
+    except AriaClusterError as error:
+        if error.status >= 500:  # not about this task
+            raise
+        # The traceback would keep the data of each refused task in memory.
+        return by_code(error.code)(error.message, field=error.field, task=error.task)
+    return None

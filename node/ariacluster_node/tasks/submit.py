@@ -175,6 +175,8 @@ class Submissions:
             if task is None:
                 raise TaskNotFound("refused.no_task", id=task_id)
             spec = self.patched(task, patch)
+            if task.spec.parent:
+                _check_unchanged(task.spec, spec, ("deliver_to", "copies"), "group.file_field")
             if spelled := paths or _valid_paths(task.spec, spec):
                 spec = msgspec.structs.replace(spec, client_paths=spelled)
                 task_validation.validate_size(spec)
@@ -363,6 +365,12 @@ class Submissions:
         )
         if old.document is not None and spec.out is not None:
             raise InvalidInput("input.own_names", field="out")
+        if task.is_group:
+            _check_unchanged(old, spec, ("dir", "out", "checksum"), "group.fixed_field")
+            if old.deliver_to and not spec.deliver_to:
+                raise InvalidInput("group.no_target", field="deliver_to")
+        elif old.parent:
+            _check_unchanged(old, spec, ("dir", "out") if old.listed else ("dir",), "group.file_field")
         if spec.deliver_to != old.deliver_to:
             check_target(spec.deliver_to, self._replica.state.members.values())
         spec = msgspec.structs.replace(
@@ -409,6 +417,12 @@ def check_expanded(sizes: Iterable[int], field: str) -> None:
     `sizes`: the bytes that apply to each task."""
     if any(total > MAX_EXPANDED_BYTES for total in accumulate(sizes)):
         raise _too_large(field)
+
+
+def _check_unchanged(old: TaskSpec, new: TaskSpec, names: Iterable[str], text: str) -> None:
+    for name in names:
+        if getattr(old, name) != getattr(new, name):
+            raise InvalidInput(text, name=name, field=name)
 
 
 def _valid_paths(old: TaskSpec, new: TaskSpec) -> ClientPaths | None:

@@ -8,6 +8,8 @@ from datetime import timedelta
 
 import msgspec
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from ariacluster.client import transport
 from ariacluster.client.client import NodeClient
@@ -263,3 +265,20 @@ async def test_response_above_the_limit_is_refused(monkeypatch: pytest.MonkeyPat
     async with await asyncio.start_server(respond, "127.0.0.1") as server:
         with pytest.raises(NotReached):
             await transport.Transport(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", 10).call("GET", "/")
+
+
+async def test_action_outlasts_the_deadline_while_the_node_answers() -> None:
+    checks = asyncio.Semaphore(0)
+
+    async def respond(request: web.Request) -> web.Response:
+        if request.method == "GET":
+            checks.release()
+        else:
+            for _ in range(3):  # two take as long as the deadline
+                await checks.acquire()
+        return web.json_response({"message": "removed"})
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", respond)
+    async with TestServer(app) as server, NodeClient(str(server.make_url("")), deadline=2 * SHORT) as client:
+        assert await client.remove("abcd") == "removed"

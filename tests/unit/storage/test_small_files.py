@@ -44,4 +44,4 @@ async def test_file_that_another_task_has_borrowed_stays(folders: LocalDownloadS
     await folders.files.add_small_files([arriving(3, "shared")], 0)
     await folders.files.drop_all(["1", "2"], Proof({FILE.digest}, inf))
     assert below(root) == {"shared": b"data"}
-    assert await folders.files.intact_among(["3"]) == {"3"}
+    assert set(await folders.files.intact_among(["3"])) == {"3"}
