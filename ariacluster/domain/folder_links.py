@@ -4,6 +4,7 @@ import re
 from urllib.parse import quote
 
 from ariacluster.domain.errors import InvalidInput
+from ariacluster.domain.hub_links import SOURCE, is_hub_link, to_address
 from ariacluster.domain.url_parser import has_token, split
 
 _S3 = re.compile(r"(?i:s3)://([A-Za-z0-9][\w.-]{1,254})(?:/(.*))?", re.ASCII | re.DOTALL)
@@ -17,6 +18,8 @@ def resolve(link: str, hub: str) -> tuple[str, str]:
     Hugging Face or a mirror. Raises `InvalidInput`."""
     if split(link).scheme == "s3":
         return _s3_address(link), "s3"
+    if is_hub_link(link, hub):
+        return to_address(link, hub), SOURCE
     return link, ""
 
 
@@ -33,7 +36,7 @@ def _s3_address(link: str) -> str:
 
 def is_folder(link: str) -> bool:
     """Return whether the link can only be meant as a folder or model."""
-    return link.lower().startswith(("hf://", "s3://"))
+    return split(link).scheme == "s3" or is_hub_link(link)
 
 
 def may_be_folder(link: str) -> bool:

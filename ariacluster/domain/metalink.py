@@ -11,9 +11,10 @@ from typing import NamedTuple, NoReturn
 from urllib.parse import urljoin
 from xml.parsers import expat
 
+from ariacluster.domain.checksums import DIGESTS
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.task import MAX_DOCUMENT
-from ariacluster.domain.task_validation import DIGESTS, SCHEMES
+from ariacluster.domain.task_validation import SCHEMES
 from ariacluster.domain.torrent import MAX_PATH_CHARS
 from ariacluster.domain.xml_chunks import parse_in_chunks
 from ariacluster.messages import message

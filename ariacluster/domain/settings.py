@@ -121,6 +121,9 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     path_aliases: Annotated[
         str, Setting("other paths by which aria2 clients know the download folder: /mnt/nas, /data", "text")
     ] = ""
+    hf_endpoint: Annotated[
+        str, Setting("address of a Hugging Face mirror; empty: the node's HF_ENDPOINT, or huggingface.co", "text")
+    ] = ""
     rpc_options: dict[str, str] = {}
     """aria2 options that RPC clients have set for all downloads that they add. Their secrets are encrypted."""
 

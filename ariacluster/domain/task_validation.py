@@ -13,6 +13,7 @@ import msgspec
 
 from ariacluster.domain import file_selection
 from ariacluster.domain.aria2_options import OPTIONS
+from ariacluster.domain.checksums import DIGESTS, GIT_BLOB, MAX_BLOB_BYTES
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import (
     MAX_NAME_BYTES,
@@ -24,7 +25,7 @@ from ariacluster.domain.file_names import (
 )
 from ariacluster.domain.parameterized_links import expand_links
 from ariacluster.domain.pasted_links import clean_link, find_links
-from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Priority, TaskSpec, spec_size
+from ariacluster.domain.task import DEFAULT_PRIORITY, PRIORITIES, Copies, Listed, Priority, TaskSpec, spec_size
 from ariacluster.domain.url_parser import fields, info_hash_of, lower, split
 
 SCHEMES = ("http", "https", "ftp", "sftp", "magnet")
@@ -55,9 +56,6 @@ METALINKS = (".metalink", ".meta4")
 DOCUMENTS = (".torrent", *METALINKS)
 """File name extensions of torrents and Metalinks, which list the files to download."""
 
-DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
-"""Hash types that every aria2 build supports, with their length in hex digits."""
-
 _HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[^\r\n\0\ud800-\udfff]*")
 
 _PLAIN = re.compile(r"(https?|s?ftp)://[A-Za-z0-9.-]+(?:[/?#][!-~]*)?")
@@ -87,6 +85,7 @@ def validate_task(
     max_attempts: int | None = None,
     not_before: int = 0,
     now: int = 0,
+    listed: Listed | None = None,
 ) -> TaskSpec:
     """Return the validated task, or raise `InvalidInput`. `options` may contain `out`, `dir` and `tags`.
 
@@ -125,7 +124,7 @@ def validate_task(
         dir=validate_folder(dir, f"{dir_field}dir"),
         options=_options(given),
         headers=_headers(headers),
-        checksum=None if checksum is None else _checksum(checksum, urls, given),
+        checksum=None if checksum is None else _checksum(checksum, urls, given, listed),
         priority=_priority(priority),
         tags=_tags(tags or {}, "tags"),
         prefer_tags=_tags(preferred, "prefer_tags"),
@@ -134,6 +133,7 @@ def validate_task(
         copies=copies,
         max_attempts=max_attempts or 0,
         not_before=not_before,
+        listed=listed,
     )
     validate_size(spec)
     return spec
@@ -147,7 +147,7 @@ def validate_links(
     links = _urls(_cleaned(urls))
     fields = None if headers is None else _headers(headers)
     if spec is not None and spec.checksum is not None:
-        _checksum(spec.checksum, links, spec.options)
+        _checksum(spec.checksum, links, spec.options, spec.listed)
     known = spec or TaskSpec(urls=links)
     validate_size(msgspec.structs.replace(known, urls=links, headers=known.headers if fields is None else fields))
     return links, fields
@@ -168,7 +168,7 @@ def check_before_download(task_id: str, spec: TaskSpec) -> None:
     _options(spec.options)
     _headers(spec.headers)
     if spec.checksum is not None:
-        _checksum(spec.checksum, spec.urls, spec.options)
+        _checksum(spec.checksum, spec.urls, spec.options, spec.listed)
 
 
 def validate_size(spec: TaskSpec) -> None:
@@ -332,7 +332,12 @@ def _headers(headers: Sequence[str]) -> tuple[str, ...]:
 
 def is_one_file(spec: TaskSpec) -> bool:
     """Return whether the task is neither a torrent nor a Metalink, which may have thousands of files."""
-    return spec.document is None and not any(map(is_document, spec.urls))
+    return spec.document is None and not has_document_link(spec)
+
+
+def has_document_link(spec: TaskSpec) -> bool:
+    """Return whether a link of the task stands for other files. In a folder, a torrent is a file like any other."""
+    return spec.listed is None and any(map(is_document, spec.urls))
 
 
 def is_document(url: str) -> bool:
@@ -348,13 +353,14 @@ def is_followed(url: str, options: Mapping[str, Any]) -> bool:
     return link.scheme in ("magnet", "urn") or (is_document(url) and options.get(f"follow-{kind}") != "false")
 
 
-def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any]) -> str:
+def _checksum(checksum: str, urls: Sequence[str], options: Mapping[str, Any], listed: Listed | None) -> str:
     """Return `TYPE=DIGEST` in lower case. `sha256` is accepted as `sha-256`."""
     kind, _, digest = checksum.strip().lower().partition("=")
     kind = re.sub(r"^sha(\d)", r"sha-\1", kind)
-    if DIGESTS.get(kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
+    is_blob = kind == GIT_BLOB and listed and listed.size is not None and listed.size <= MAX_BLOB_BYTES
+    if DIGESTS.get("sha-1" if is_blob else kind) != len(digest) or not re.fullmatch(r"[0-9a-f]+", digest):
         raise InvalidInput("input.checksum", types=", ".join(DIGESTS), field="checksum")
-    if any(is_followed(url, options) for url in urls):
+    if not listed and any(is_followed(url, options) for url in urls):
         # aria2 would compare it with the document, not with the downloaded files.
         raise InvalidInput("input.own_checksums", field="checksum")
     return f"{kind}={digest}"

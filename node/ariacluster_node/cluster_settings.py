@@ -8,6 +8,7 @@ import msgspec
 
 from ariacluster.domain.errors import InvalidInput
 from ariacluster.domain.file_names import is_absolute
+from ariacluster.domain.hub_links import validate_hub
 from ariacluster.domain.settings import (
     MAX_ORIGIN_CHARS,
     MAX_ORIGINS,
@@ -111,6 +112,7 @@ def _patched(settings: ClusterSettings, patch: SettingsPatch, credentials: Crede
         "data_cap": _data_cap,
         "time_zone": _time_zone,
         "path_aliases": _path_aliases,
+        "hf_endpoint": lambda address: validate_hub(address, "hf_endpoint"),
         "notify": lambda text: _notify(text, settings.notify_targets, credentials),
         "notify_on": _notify_on,
         "origin_limits": lambda limits: _merged(settings.origin_limits, limits),

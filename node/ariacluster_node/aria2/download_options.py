@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from ariacluster.domain.aria2_options import ARIA2, OPTIONS, size
+from ariacluster.domain.checksums import for_aria2
 from ariacluster.domain.file_names import DEFAULT_NAME, staging_name, to_file_name
 from ariacluster.domain.file_selection import SELECT_FILE, exclude_padding
 from ariacluster.domain.seeding import wants_seeding
@@ -66,8 +67,9 @@ class Aria2Job(Job, frozen=True, kw_only=True):
 
     def follows(self, kind: str) -> bool:
         """Return whether the job wants the content of a `torrent` or `metalink` behind a URL, and not that file itself, to
-        which a checksum would refer."""
-        return self.checksum is None and self.options.get(f"follow-{kind}") != "false" and not self.is_set("dry-run")
+        which a checksum or a listing would refer."""
+        wants_file = self.checksum or self.listed
+        return not wants_file and self.options.get(f"follow-{kind}") != "false" and not self.is_set("dry-run")
 
 
 def options_of(job: Aria2Job) -> dict[str, Any]:
@@ -84,7 +86,7 @@ def options_of(job: Aria2Job) -> dict[str, Any]:
         options["index-out"] = [f"{number}=./{path}" for number, path in paths]
     if job.document and not job.document.has_control_file:
         options["check-integrity"] = "true"  # finds the pieces of an earlier attempt
-    if job.checksum is not None:
+    if for_aria2(job.checksum):
         options["checksum"] = job.checksum
     if job.is_metalink:
         # If a file has hashes for its pieces, aria2 checks only those, and by default not the pieces that it resumes with.

@@ -348,7 +348,8 @@ class Aria2Downloader:
             return failed
         job = running.job
         mirrors = (mirror for file in running.gateway.files for mirror in file.mirrors)
-        if redirects := {one.link: one.error.url for one in mirrors if isinstance(one.error, Redirected)}:
+        redirects = {one.link: one.error.url for one in mirrors if isinstance(one.error, Redirected)}
+        if redirects and not (job.listed and any(url.startswith("magnet:") for url in redirects.values())):
             # Wait for the other files, so that one restart is enough.
             if any(entry.status not in _ENDED for entry in family):
                 return replace(failed, status="active", error_code=0, error_kind=None, error_message="")

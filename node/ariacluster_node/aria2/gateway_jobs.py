@@ -73,6 +73,7 @@ def prepare(job: Aria2Job, download: GatewayDownload, proxy: str) -> GatewayJob:
             job.size,
             has_checksum=job.checksum is not None,
             follows_metalink=job.follows("metalink"),
+            listed=job.listed,
         )
         prepared = GatewayJob(download.add_file(job.urls, spec), options)
         # The version record needs to know the name that aria2 uses.
@@ -123,7 +124,7 @@ def _metalink_for_aria2(job: Aria2Job, download: GatewayDownload) -> bytes:
         )
 
     def addresses_of(file: metalink.MetalinkFile) -> dict[str, str]:
-        spec = FileSpec(file.name, file.size, file.checksum is not None, is_listed=True)
+        spec = FileSpec(file.name, file.size, file.checksum is not None, in_metalink=True)
         torrents = {link: address_of_torrent(link) for link in file.documents}
         links = [job.redirects.get(link, link) for link in file.urls]
         return torrents | dict(zip(file.urls, download.add_file(links, spec), strict=True))

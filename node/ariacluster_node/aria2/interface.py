@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ariacluster.domain.errors import AriaClusterError
-from ariacluster.domain.task import FailureKind, FileEntry
+from ariacluster.domain.task import FailureKind, FileEntry, Listed
 from ariacluster.protocol.resources import LivePeer
 from ariacluster_node.aria2.document_file import DocumentFile
 from ariacluster_node.storage.interface import StagedFile
@@ -77,6 +77,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     checksum: str | None = None
     connections: int = 0
     size: int = 0
+    listed: Listed | None = None
+    """See `TaskSpec`."""
     local_servers: tuple[str, ...] = ()
     """Servers on this machine (`host:port`) that the node's owner has allowed for this job."""
     linked_document: DocumentFile | None = None

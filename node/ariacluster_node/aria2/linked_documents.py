@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
+from ariacluster.domain.checksums import for_aria2
 from ariacluster.domain.errors import InvalidInput, PayloadTooLarge, explain
 from ariacluster.domain.file_selection import SELECT_FILE
 from ariacluster.domain.task import MAX_DOCUMENT, MAX_NAME_CHARS, FileEntry
@@ -28,9 +29,9 @@ from ariacluster_node.aria2.file_lists import complete_files
 from ariacluster_node.aria2.interface import FetchedDocument
 from ariacluster_node.gateway import error_pages
 from ariacluster_node.gateway.remote_file import METALINK_NAME
-from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR
+from ariacluster_node.state.retry import BAD_METALINK, BAD_OPTION, BAD_TORRENT, IO_ERROR, WRONG_CHECKSUM
 from ariacluster_node.storage.interface import StagedFile
-from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS
+from ariacluster_node.storage.partial_downloads import SUFFIX, VERSIONS, has_checksum
 from ariacluster_node.storage.safe_paths import list_tree
 from ariacluster_node.system.credential_detection import redact_tracker
 
@@ -97,11 +98,22 @@ def _check(job: Aria2Job, members: Collection[str], plain: StagedFile | None) ->
             (job.folder / VERSIONS).unlink()
         if not (files := complete_files(job, members, plain)):
             return fault_of_empty(job)
+        if fault := _compare_with_listing(job, job.folder / files[0].path):
+            return fault
         return files + _save_metadata(job, job.document) if job.document else files
     except (FileNotFoundError, NotADirectoryError):
         return Fault(IO_ERROR, message("failure.folder_gone", folder=job.folder.name))
     except OSError as error:
         return Fault(IO_ERROR, message("failure.unreadable", error=error.strerror))
+
+
+def _compare_with_listing(job: Aria2Job, path: Path) -> Fault | None:
+    """Check the rest of what a listing says: the gateway doesn't learn every size, and aria2 doesn't know Git's checksum."""
+    if job.listed and job.listed.size not in (None, size := path.stat().st_size):
+        return Fault(WRONG_CHECKSUM, message("failure.listed_size", listed=job.listed.size, sent=size))
+    if job.checksum and not for_aria2(job.checksum) and not has_checksum(path, job.checksum):
+        return Fault(WRONG_CHECKSUM, "failure.checksum")
+    return None
 
 
 def _follow_magnet(job: Aria2Job) -> Verdict:

@@ -14,6 +14,7 @@ TOO_OFTEN_NOT_FOUND = 4
 _CODES = {
     retry.RANGE_MISMATCH: retry.CANNOT_RESUME,
     retry.FILE_CHANGED: retry.CANNOT_RESUME,
+    retry.WRONG_SIZE: retry.WRONG_CHECKSUM,
     retry.NEEDS_FTPS: retry.FTP_REFUSED,
     retry.FILE_SYSTEM_LIMIT: retry.IO_ERROR,
 }

@@ -192,7 +192,7 @@ def _at_destination(task: Task) -> Task:
 
 
 def is_document_link(task: Task) -> bool:
-    return task.torrent is not None or any(map(task_validation.is_document, task.spec.urls))
+    return task.torrent is not None or task_validation.has_document_link(task.spec)
 
 
 def status_of(

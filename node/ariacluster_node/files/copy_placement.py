@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from ariacluster.domain.errors import Conflict
 from ariacluster.domain.member import Member
 from ariacluster.domain.task import Copy, CopyJob, CopyState, Task, TaskSpec, TaskState, name_of
-from ariacluster.domain.task_validation import is_document
+from ariacluster.domain.task_validation import has_document_link
 from ariacluster_node.state.cluster_state import INACTIVE, ClusterState
 from ariacluster_node.state.commands import CancelCopy, CopyCommand, FinishDelivery, LoseFiles, Retry, WantCopy
 from ariacluster_node.state.delivery_rules import ALL
@@ -185,4 +185,4 @@ def is_followed(spec: TaskSpec) -> bool:
     """Return whether copies start before the download is complete. That saves time if several nodes want the file, but not
     with a torrent, whose pieces arrive in any order."""
     several = spec.copies not in (None, 1, 2) or spec.deliver_to == ALL or "=" in (spec.deliver_to or "")
-    return several and not any(map(is_document, spec.urls))
+    return several and not has_document_link(spec)

@@ -32,6 +32,14 @@ _BY_STATUS = {
 } | dict.fromkeys((521, 522, 523, 524), (retry.BAD_RESPONSE, _BUSY, "failure.gateway"))
 """The codes are those that aria2 has for these statuses, because its clients know them."""
 
+_BY_HUB_CODE = {
+    "GatedRepo": "failure.hub_gated",
+    "RepoNotFound": "failure.hub_repository",
+    "RevisionNotFound": "failure.hub_revision",
+    "EntryNotFound": "failure.hub_path",
+}
+"""By the header `X-Error-Code` of Hugging Face."""
+
 _SERVER_IS_DOWN = frozenset({502, 503, 504, 3, 4, 5, 6})
 """Replies of a proxy that can't reach the server: HTTP statuses, and those of RFC 1928, section 6."""
 
@@ -75,12 +83,12 @@ class UnconfirmedMirror(GatewayError):
         super().__init__(retry.CANNOT_RESUME, message("failure.unconfirmed_mirror", host=host))
 
 
-def status_error(status: int, host: str, retry_after: int) -> GatewayError:
+def status_error(status: int, host: str, retry_after: int, hub_code: str = "") -> GatewayError:
     """Return the error for a status that is neither a success nor a redirect. `retry_after` in ms."""
     # Some sites answer 403 when their rate limit is used up, and 202 while they prepare a file.
     meaning = 429 if status in (202, 403) and retry_after else status
     code, kind, reason = _BY_STATUS.get(meaning, (retry.BAD_RESPONSE, FailureKind.ORIGIN, "failure.rejected"))
-    text = message("failure.status", error=reason, host=host, status=str(status))
+    text = message("failure.status", error=_BY_HUB_CODE.get(hub_code, reason), host=host, status=str(status))
     return GatewayError(code, text, kind=kind, status=status if status >= 400 else GIVE_UP, retry_after=retry_after)
 
 

@@ -62,7 +62,7 @@ class HttpOriginProbe:
 
     async def probe(self, spec: TaskSpec, *, local_servers: tuple[str, ...] = ()) -> Probe | None:
         link = next((url for url in spec.urls if split(url).scheme in ("http", "https")), None)
-        if link is None or not is_one_file(spec) or (spec.out or "").lower().endswith(DOCUMENTS):
+        if link is None or not is_one_file(spec) or _is_document(spec, spec.out or ""):
             return None
         session = Session(self._network, self._clock, spec.urls, spec.headers, spec.options, local_servers)
         slots = self._slots.setdefault(name_of_server(link), asyncio.Semaphore(MAX_PER_SERVER))
@@ -75,7 +75,7 @@ class HttpOriginProbe:
             return None
         version = version_of(response.headers, response.extent.size, "", self._clock.now())
         name = name_from_header(response.headers.get("Content-Disposition", "").encode(errors="surrogateescape"))
-        if version.media_type in DOCUMENT_TYPES or (name or split(response.url).path).lower().endswith(DOCUMENTS):
+        if _is_document(spec, name or split(response.url).path, version.media_type):
             return None  # its size and version are not those of the files that it lists
         name = name or name_after_redirect(link, response.url) or DEFAULT_NAME
         return Probe(size=0 if version.encoding else version.size, validator=version.validator, name=name)
@@ -91,6 +91,10 @@ class HttpOriginProbe:
                 writer.transport.abort()
                 return False
         return bool(servers)
+
+
+def _is_document(spec: TaskSpec, name: str, media_type: str = "") -> bool:
+    return not spec.listed and (media_type in DOCUMENT_TYPES or name.lower().endswith(DOCUMENTS))
 
 
 async def _ask(session: Session, link: str) -> Response:

@@ -18,7 +18,7 @@ from ariacluster.domain.file_names import (
     to_file_name,
 )
 from ariacluster.domain.file_types import is_binary, is_compressed
-from ariacluster.domain.task import FailureKind, name_of_url
+from ariacluster.domain.task import FailureKind, Listed, name_of_url
 from ariacluster.domain.task_validation import METALINKS
 from ariacluster.domain.url_parser import has_token, split
 from ariacluster.messages import message
@@ -84,20 +84,27 @@ class FileSpec(NamedTuple):
     """The facts about a file before its first response.
 
     `name`: in the download's folder; empty lets the server choose. `size` in bytes, 0 if unknown. `has_checksum`: aria2
-    verifies the content. `is_listed`: a Metalink lists the file.
+    verifies the content. `in_metalink`: a Metalink lists the file.
     """
 
     name: str = ""
     size: int = 0
     has_checksum: bool = False
-    is_listed: bool = False
+    in_metalink: bool = False
     follows_metalink: bool = False
     """If the file is a Metalink, its content is wanted."""
+    listed: Listed | None = None
+    """See `TaskSpec`."""
 
     @property
-    def listed_size(self) -> int:
+    def metalink_size(self) -> int:
         """The size if it is binding, which that of a Metalink is; else 0."""
-        return self.size if self.is_listed else 0
+        return self.size if self.in_metalink else 0
+
+    @property
+    def listed_size(self) -> int | None:
+        """The size in the listing of its folder, if that has one."""
+        return self.listed.size if self.listed else None
 
 
 @dataclass
@@ -167,7 +174,7 @@ class RemoteFile:
         self._is_named = self._has_sent = False
         # If a Metalink lists another size than before, aria2 gives up without a request.
         sizes = {one.size for one in record.versions.get(spec.name, {}).values()}
-        if spec.listed_size and spec.name in record.partial_files and sizes - {0, spec.size}:
+        if spec.metalink_size and spec.name in record.partial_files and sizes - {0, spec.size}:
             self.change = self._changed(Mirror(links[0] if links else ""))
 
     @property
@@ -195,7 +202,7 @@ class RemoteFile:
         mirror.has_hung_up = not self._has_sent and not wanted.headers and self.name in self._record.partial_files
         mirror.error, self._has_sent = None, True
         if not for_reader:
-            size = max(self._spec.listed_size, *(one.size for one in self._versions.values()))
+            size = max(self._spec.metalink_size, *(one.size for one in self._versions.values()))
             response.extend(lambda start, stop: self.open(mirror, ByteRange(start, stop)), wanted.stop, size)
         elif self.is_in_doubt:
             response.close()
@@ -205,6 +212,7 @@ class RemoteFile:
     async def check_ftp(self, mirror: Mirror, read_version: ReadVersion) -> None:
         """Raise `GatewayError` unless the FTP server has the version of the bytes that aria2 has."""
         seen = await read_version()
+        self._check_listed_size(seen.size or None)
         if not self._is_named:
             self._look_up_versions(to_file_name(name_of_url(mirror.link)))
         try:
@@ -297,7 +305,9 @@ class RemoteFile:
         if not self._is_named:
             self._choose_name(mirror, response, disposition)
         seen = await self._read_version(response)
-        if self._spec.listed_size and seen.size not in (0, self._spec.size):
+        if not (seen.encoding and response.extent.start):  # the rest of a body that is decoded has the encoded size
+            self._check_listed_size(response.extent.size)
+        if self._spec.metalink_size and seen.size not in (0, self._spec.size):
             raise GatewayError(retry.CANNOT_RESUME, message("failure.size", size=self._spec.size))
         if (known := self._versions.get(mirror.key)) and response.extent.start:
             is_text = seen.media_type in error_pages.HTML | error_pages.OTHER_TEXT
@@ -314,9 +324,13 @@ class RemoteFile:
             self.validator = self.validator or kept.validator
         # Parts may be combined only with a strong validator (RFC 9110, section 15.3.7.3). Personal links often have a quota.
         mirror.allows_more_requests |= bool(kept.validator or self._spec.has_checksum) and (
-            response.url != mirror.link or not has_token(mirror.link)
+            response.url != mirror.link or self._spec.listed is not None or not has_token(mirror.link)
         )
         await self._remember(mirror, kept)
+
+    def _check_listed_size(self, size: int | None) -> None:
+        if size is not None and (listed := self._spec.listed_size) not in (None, size):
+            raise GatewayError(retry.WRONG_SIZE, message("failure.listed_size", listed=listed, sent=size))
 
     async def _add_validators(self, mirror: Mirror, response: Response, known: Version, seen: Version) -> Version:
         """Return the version of a part that has come without validators. Raises `GatewayError`.
@@ -341,10 +355,10 @@ class RemoteFile:
 
     async def _remember(self, mirror: Mirror, seen: Version) -> None:
         seen = replace(seen, links=key_of(self._session.links), server=name_of_server(mirror.link))
-        seen = replace(seen, is_listed=self._spec.is_listed, has_checksum=self._spec.has_checksum)
+        seen = replace(seen, in_metalink=self._spec.in_metalink, has_checksum=self._spec.has_checksum)
         if self._versions.get(mirror.key) != seen:
             self._versions[mirror.key] = seen
-            if self._spec.is_listed or seen.size >= MIN_RECORDED_BYTES:
+            if self._spec.in_metalink or seen.size >= MIN_RECORDED_BYTES:
                 await self._record.save(self.name, self._versions)
 
     def _choose_name(self, mirror: Mirror, response: Response, disposition: str) -> None:
@@ -361,7 +375,7 @@ class RemoteFile:
     def _look_up_versions(self, name: str) -> None:
         # A resumed download keeps its name, even if the new link ends in another one.
         self.name, self._is_named = self.name or staging_name(name), True
-        is_resumed = self._spec.is_listed or self.name in self._record.partial_files
+        is_resumed = self._spec.in_metalink or self.name in self._record.partial_files
         self._versions = dict(self._record.versions.get(self.name, {})) if is_resumed else {}
 
     async def _read_version(self, response: Response) -> Version:
@@ -379,12 +393,14 @@ class RemoteFile:
 
         Servers label a .tar.gz as encoded. Others store files encoded, and give the size and checksum of that form.
         """
+        if self._spec.listed_size is not None and response.extent.size:
+            return response.extent.size == self._spec.listed_size
         links = [response.url, *(one.link for one in self.mirrors)]
         names = [self.name, self.final_name, *map(name_of_url, links)]
         if any(map(is_compressed, names)) or media_type_of(response.headers).endswith("gzip"):
             return True
-        if self._spec.listed_size:
-            return response.extent.size == self._spec.listed_size
+        if self._spec.metalink_size:
+            return response.extent.size == self._spec.metalink_size
         expects_gzip = self._session.options.get("http-accept-gzip") == "true"
         return bool(response.extent.size and self._spec.has_checksum and not expects_gzip)
 
@@ -407,10 +423,19 @@ class RemoteFile:
             is_placeholder = error_pages.replaces(self.name, size, seen.media_type, seen.size, redirected=is_redirected)
             if is_placeholder or response.extent.size == 0 or (is_page and not 0 < seen.size == size):
                 raise self._got_page(response, seen)
-        elif is_page and not (self._spec.has_checksum or 0 < seen.size == self._spec.listed_size):
-            if self._spec.is_listed:
+        elif is_page and not self._may_be_file(seen, is_redirected=response.url != mirror.link):
+            if self._spec.in_metalink:
                 raise self._got_page(response, seen)  # another mirror may have the file
             self.page = error_pages.summary_of(response.head, seen.media_type)
+
+    def _may_be_file(self, seen: Version, *, is_redirected: bool) -> bool:
+        """Return whether a first response is accepted although it looks like a page."""
+        spec = self._spec
+        if spec.has_checksum or spec.listed_size is not None or 0 < seen.size == spec.metalink_size:
+            return True
+        # A folder may have any content under any name, but its server takes the media type from that name.
+        is_unexpected = seen.media_type in error_pages.HTML and ".htm" not in spec.name.lower()
+        return spec.listed is not None and not (is_unexpected and (is_redirected or is_binary(spec.name)))
 
     def _got_page(self, response: Response, seen: Version) -> GatewayError:
         text = error_pages.summary_of(response.head, seen.media_type)
@@ -457,7 +482,9 @@ class RemoteFile:
         """
         if not self._versions:
             return self.name not in self._record.partial_files
-        return all(one.is_listed == self._spec.is_listed and not one.has_checksum for one in self._versions.values())
+        return all(
+            one.in_metalink == self._spec.in_metalink and not one.has_checksum for one in self._versions.values()
+        )
 
     async def _compare(self, mirror: Mirror, known: Version, seen: Version, ask_again: ReadVersion) -> Version:
         """Like `_verify`, against one known version. Further requests settle a doubt."""

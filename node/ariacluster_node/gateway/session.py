@@ -314,7 +314,8 @@ class Session:
             can_be_trusted = is_trusted(url, [f"{self._scheme}://{host}"])
             reason = message("failure.login_host" if can_be_trusted else "failure.login_plain", host=host)
             return GatewayError(retry.LOGIN_FAILED, reason, status=401)
-        return status_error(raw.status, host, retry_after_of(raw.headers, self.clock.now()))
+        retry_after = retry_after_of(raw.headers, self.clock.now())
+        return status_error(raw.status, host, retry_after, raw.headers.get("X-Error-Code", ""))
 
     async def _send(self, method: str, link: str, url: str, extra: Mapping[str, str]) -> aiohttp.ClientResponse:
         """Send one request, and once more if the server asks for Digest authentication."""

@@ -29,7 +29,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     `size` in bytes. `date`: the server's time of the response, in ms since the epoch. `head`: a hash of the first bytes.
     `links`: a hash of the task's links at that time. `server`: that of the link. `is_unsteady`: a validator has been
-    dropped, because it differs between responses with the same file. `is_listed` and `has_checksum`: as in the `FileSpec` at
+    dropped, because it differs between responses with the same file. `in_metalink` and `has_checksum`: as in the `FileSpec` at
     that time.
     """
 
@@ -43,7 +43,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     links: str = ""
     server: str = ""
     is_unsteady: bool = False
-    is_listed: bool = False
+    in_metalink: bool = False
     has_checksum: bool = False
 
     @property

@@ -169,7 +169,7 @@ class Groups:
                 raise InvalidInput("group.list_fields", field="name")
             spec = self.submissions.validate(replace(defaults, url=PLACEHOLDER, out=request.name))
             return replace(spec, urls=(), headers=(), options={}, group=GroupSpec())
-        hub = request.hub or self.default_hub
+        hub = request.hub or self.replica.state.settings.hf_endpoint or self.default_hub
         link, source = folder_links.resolve(request.url.strip(), hub)
         path_patterns.check([*request.include, *request.exclude])
         group = GroupSpec(source=source, include=tuple(request.include), exclude=tuple(request.exclude))

@@ -14,6 +14,7 @@ from ariacluster_node.gateway.errors import GatewayError
 from ariacluster_node.gateway.network import Network
 from ariacluster_node.gateway.response_headers import media_type_of
 from ariacluster_node.gateway.session import Session
+from ariacluster_node.sources.hugging_face import list_hugging_face
 from ariacluster_node.sources.index_pages import ACCEPT, fetch_index, is_index, list_index
 from ariacluster_node.sources.interface import Listing
 from ariacluster_node.sources.s3 import find_bucket, list_s3
@@ -27,6 +28,7 @@ DETECT_TIMEOUT_S = 10.0
 """The user may just want a file, and waits for this before it is added."""
 
 _SOURCES: dict[str, Source] = {
+    "huggingface": list_hugging_face,
     "index": list_index,
     "s3": list_s3,
     "webdav": list_webdav,

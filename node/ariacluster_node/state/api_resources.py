@@ -96,7 +96,7 @@ def task_resource(
 
 
 def _file_choice(task: Task) -> str | None:
-    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document:
+    if task.spec.options.get(PAUSE_METADATA) != "true" or task.spec.document or task.spec.listed:
         return None
     if task.torrent:
         has_started = task.checkpoint is not None and task.checkpoint.completed > 0

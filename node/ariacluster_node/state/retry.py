@@ -84,7 +84,10 @@ FILE_SYSTEM_LIMIT = 110
 WHOLE_PAGE = 111
 """Not a code of aria2: the complete file looks like an error page. The node keeps it, in case the user wants it."""
 
-GOT_INDEX = "failure.folder"
+WRONG_SIZE = 112
+"""Code of the gateway: a response has another size than the listing of its folder says. The partial file may still be good."""
+
+GOT_INDEX = "failure.folder_link"
 """Message code for `WHOLE_PAGE` if the page is the index of a folder."""
 
 CRASHED_ARIA2 = "failure.crashes"
@@ -149,6 +152,7 @@ CAUSES: dict[int, Cause] = {
     NEEDS_FTPS: Cause(L, False, "failure.ftps"),
     WEB_PAGE: Cause(L, False, "failure.refused_link"),
     WHOLE_PAGE: Cause(L, False, "failure.refused_link"),
+    WRONG_SIZE: Cause(C, False, "failure.unknown"),
     NO_CONNECTION: Cause(U, True, "failure.unreachable"),
 }
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import structlog
 
+from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import InvalidInput, Unavailable
 from ariacluster.domain.file_names import fit, numbered, split_path
 from ariacluster_node.storage.interface import ListedFile, Listing, StagedFile
@@ -246,6 +247,12 @@ def _merged(segments: list[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
 # -- receiving -------------------------------------------------------------------------------------------------------
 
 
+def has_checksum(path: Path, checksum: str) -> bool:
+    hashed, expected = start_hash(checksum, path.stat().st_size)
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, lambda: hashed).hexdigest() == expected
+
+
 def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) -> None:
     """Check the numbered files in `incoming`, and move them to their paths in the empty folder `data`. Control files come last,
     so that an incomplete download is never resumed; opening the folder deletes files without one."""
@@ -256,11 +263,8 @@ def arrange(incoming: Path, data: Path, listing: Listing, checksum: str | None) 
     for path in controls:
         with (incoming / numbers[path]).open("rb") as file:
             _check_control_file(file.read(MAX_CONTROL_BYTES), sizes.get(path.removesuffix(SUFFIX)))
-    if checksum:
-        algorithm, _, expected = checksum.replace("-", "").partition("=")
-        with (incoming / "1").open("rb") as file:
-            if hashlib.file_digest(file, algorithm).hexdigest() != expected:
-                raise Unavailable("file_error.damaged", name=listing.files[0].path)
+    if checksum and not has_checksum(incoming / "1", checksum):
+        raise Unavailable("file_error.damaged", name=listing.files[0].path)
     for batch in (numbers.keys() - controls, controls):
         for path in batch:
             (data / path).parent.mkdir(parents=True, exist_ok=True)

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from ariacluster.domain.checksums import start_hash
 from ariacluster.domain.errors import AriaClusterError, Conflict, InvalidInput, NotFound, NotReady, Unavailable
 from ariacluster.domain.file_names import portable_paths
 from ariacluster.domain.name_conflicts import Naming
@@ -361,8 +362,7 @@ class StoredFiles:
             raise self._changed(entry)
 
     async def _has_checksum(self, file: StoredFile) -> bool:
-        algorithm, _, expected = file.entry.checksum.replace("-", "").partition("=")
-        hashed = hashlib.new(algorithm)
+        hashed, expected = start_hash(file.entry.checksum, file.entry.size)
         for start in range(0, file.entry.size, BLOCK_BYTES):
             async with self._hashing:
                 await _read(lambda at: hashed.update(os.pread(file.descriptor, BLOCK_BYTES, at)), start)

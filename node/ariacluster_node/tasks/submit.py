@@ -360,6 +360,7 @@ class Submissions:
             options["deliver_to"] = resolve_here(patch.deliver_to, self._local_node.member)
         spec = task_validation.validate_task(
             urls=[PLACEHOLDER] if old.document or not old.urls else old.urls,
+            listed=old.listed,
             now=self._clock.now(),
             **options,
         )
@@ -380,7 +381,6 @@ class Submissions:
             from_rpc=old.from_rpc,
             group=old.group,
             parent=old.parent,
-            listed=old.listed,
         )
         entered = TaskSpec(
             urls=(),
@@ -395,7 +395,7 @@ class Submissions:
             return None
         if document := task.torrent or new.document:
             return await self._documents.size_of(document, new.options, is_strict=not new.from_rpc)
-        return 0 if any(map(task_validation.is_document, new.urls)) else None
+        return 0 if task_validation.has_document_link(new) else None
 
     async def _catch_up(self) -> None:
         """Wait if this node knows that it is behind. Ids depend on the merged clusters and uploads on the voters, and during

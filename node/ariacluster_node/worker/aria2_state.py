@@ -174,6 +174,7 @@ class Aria2State:
             in_order=copy_placement.is_followed(spec),
             headers=spec.headers,
             checksum=spec.checksum,
+            listed=spec.listed,
             connections=task.connections,
             local_servers=self._local_servers(task),
             size=task.size,

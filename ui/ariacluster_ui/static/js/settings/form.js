@@ -23,6 +23,7 @@ const SECTIONS = [
   { name: "limits", icon: "scale", fields: ["max_downloads", "min_free", "origin_connections"] },
   { name: "retries", icon: "rotate-ccw", fields: ["max_attempts", "retry_delay", "max_retry_delay", "stall_timeout"] },
   { name: "nodes", icon: "server", fields: ["deliver_to", "delivery_rules", "slots", "node_timeout", "forget_after"] },
+  { name: "hub", icon: "server", fields: ["hf_endpoint"] },
   { name: "clients", icon: "folder", fields: ["path_aliases"] },
 ];
 const EVENTS = ["task_completed", "task_failed", "node_lost"];

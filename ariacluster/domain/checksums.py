@@ -1,0 +1,24 @@
+"""The kinds of checksums. A checksum is written as `KIND=DIGEST`, as in aria2."""
+
+import hashlib
+
+DIGESTS = {"md5": 32, "sha-1": 40, "sha-224": 56, "sha-256": 64, "sha-384": 96, "sha-512": 128}
+"""Hash types that every aria2 build supports, with their length in hex digits."""
+
+GIT_BLOB = "git-sha-1"
+"""The id of a file in Git. It also covers a header, so aria2 can't verify it, and the node does."""
+
+MAX_BLOB_BYTES = 64 * 1024 * 1024
+"""The results of other downloads wait while the node hashes a file. Hugging Face has a SHA-256 for all above 10 MB."""
+
+
+def for_aria2(checksum: str | None) -> str | None:
+    """Return the checksum if aria2 knows its kind."""
+    return None if checksum and checksum.startswith(GIT_BLOB) else checksum
+
+
+def start_hash(checksum: str, size: int) -> "tuple[hashlib._Hash, str]":
+    """Return a hash for the content of a file of `size` bytes, and the hex digest that it must end up with."""
+    kind, _, digest = checksum.partition("=")
+    algorithm, header = ("sha1", b"blob %d\0" % size) if kind == GIT_BLOB else (kind.replace("-", ""), b"")
+    return hashlib.new(algorithm, header), digest

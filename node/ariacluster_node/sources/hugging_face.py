@@ -1,0 +1,138 @@
+"""List a model or data set on Hugging Face or a mirror. All files are those of one commit."""
+
+import re
+from collections.abc import AsyncIterator
+from pathlib import PurePosixPath
+from typing import Annotated, Literal, TypeVar
+
+import msgspec
+
+from ariacluster.domain.checksums import GIT_BLOB, MAX_BLOB_BYTES
+from ariacluster.domain.errors import ListingFailed
+from ariacluster.domain.hub_links import SOURCE, HubFolder, parse_address
+from ariacluster.domain.url_parser import split
+from ariacluster_node.gateway.errors import GatewayError, status_error
+from ariacluster_node.gateway.session import name_of_server
+from ariacluster_node.sources.interface import Entry, Listing
+from ariacluster_node.sources.paths import shown
+from ariacluster_node.sources.walk import Page, Walk
+from ariacluster_node.state.retry import details_of
+from ariacluster_node.system.concurrency import in_turns
+
+T = TypeVar("T")
+
+MAX_JSON_BYTES = 32 * 1024 * 1024
+"""A page is decoded in one step. This is enough for a mirror that sends 100,000 files at once."""
+
+_NEXT = re.compile(r'<([^<>]*+)>[^<>]*?\brel="?next\b', re.IGNORECASE)
+
+
+class _Revision(msgspec.Struct):
+    sha: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{7,64}\Z")]
+    gated: bool | str | None = None
+
+
+class _LargeFile(msgspec.Struct, gc=False):
+    """The content of a file in Git LFS. `oid`: its SHA-256."""
+
+    oid: str = ""
+    size: int | None = None
+
+
+class _Item(msgspec.Struct, gc=False):
+    """`oid`: its id in Git, which for a large file covers only the pointer to it."""
+
+    type: Literal["file", "directory"]
+    path: str
+    oid: str = ""
+    size: int | None = None
+    lfs: _LargeFile | None = None
+
+
+async def list_hugging_face(walk: Walk) -> Listing:
+    """List the repository, or the folder or file in it that the link names."""
+    folder = parse_address(walk.link)
+    revision = await _find_revision(walk, folder)
+    folder = folder._replace(revision=revision.sha)
+    name = PurePosixPath(folder.id.partition("/")[2], folder.path)
+    try:
+        async for item in _files_in(walk, folder, "recursive=true"):
+            if item.path != folder.path:
+                walk.add(_entry(folder, item))
+    except GatewayError as error:
+        if error.status != 404 or not folder.path or walk.entries:
+            raise
+    if folder.path and not walk.entries:
+        walk.add(await _find_file(walk, folder))
+        name = name.with_suffix("")
+    if revision.gated:
+        await _check_access(walk)
+    # Names such as `onnx` or `data` alone would be the same for many repositories.
+    return walk.listing(SOURCE, "-".join(name.parts), revision.sha)
+
+
+async def _find_revision(walk: Walk, folder: HubFolder) -> _Revision:
+    try:
+        return _decode(await walk.fetch(folder._replace(path="").api_link("revision")), _Revision)
+    except GatewayError as error:
+        # The hub doesn't reveal whether a private repository exists, so a wrong name gets 401, too.
+        if details_of(error.message).get("error") in ("failure.login", "failure.not_found"):
+            raise status_error(error.status, name_of_server(folder.hub), 0, "RepoNotFound") from None
+        raise
+
+
+async def _files_in(walk: Walk, folder: HubFolder, query: str) -> AsyncIterator[_Item]:
+    while True:
+        page = await walk.fetch(f"{folder.api_link('tree')}?{query}")
+        async for item in in_turns(_decode(page, list[_Item])):
+            if item.type == "file":
+                yield item
+        links = ",".join(value for name, value in page.headers.items() if name.lower() == "link")
+        if not (following := _NEXT.search(links)):
+            return
+        # Only the query is used, because mirrors pass on links that lead to Hugging Face itself.
+        query = split(following[1]).query
+        walk.turn_page(query)
+
+
+async def _find_file(walk: Walk, file: HubFolder) -> Entry:
+    parent = file._replace(path=file.path.rpartition("/")[0])
+    if found := [item async for item in _files_in(walk, parent, "recursive=false") if item.path == file.path]:
+        return _entry(parent, found[0])
+    raise ListingFailed("listing.failed", error="failure.hub_path")
+
+
+async def _check_access(walk: Walk) -> None:
+    """Raise one `GatewayError` now instead of one for each file: anybody may list a gated repository and read its README."""
+    selected = [entry async for entry in in_turns(walk.entries) if walk.is_selected(entry.path)]
+    if largest := max(selected, key=lambda entry: entry.size or 0, default=None):
+        try:
+            await walk.fetch(largest.url, method="HEAD")
+        except GatewayError as error:
+            if error.status in (401, 403) and not error.is_redirected:  # a signed link may be only for GET
+                raise
+
+
+def _entry(folder: HubFolder, item: _Item) -> Entry:
+    prefix = folder.path and f"{folder.path}/"
+    if not item.path.startswith(prefix):
+        raise ListingFailed("listing.outside", path=shown(item.path))
+    # Gated repositories may show asterisks in place of a hash.
+    blob = item.oid if re.fullmatch(r"[0-9a-f]{40}", item.oid) else ""
+    size, checksum = item.size, None
+    if item.lfs:
+        size = size if item.lfs.size is None else item.lfs.size
+        checksum = f"sha-256={item.lfs.oid}" if re.fullmatch(r"[0-9a-f]{64}", item.lfs.oid) else None
+    elif blob and size is not None and 0 <= size <= MAX_BLOB_BYTES:
+        checksum = f"{GIT_BLOB}={blob}"
+    url = folder._replace(path=item.path).link("resolve")
+    return Entry(path=item.path.removeprefix(prefix), url=url, size=size, checksum=checksum, version=blob)
+
+
+def _decode(page: Page, shape: type[T]) -> T:
+    if len(page.body) > MAX_JSON_BYTES:
+        raise ListingFailed("listing.too_large")
+    try:
+        return msgspec.json.decode(page.body, type=shape)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        raise ListingFailed("listing.malformed") from None
