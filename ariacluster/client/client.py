@@ -374,6 +374,7 @@ class NodeClient:
         node: str = "",
         tags: Iterable[str] = (),
         q: str = "",
+        group: str = "",
         files: Mapping[str, str | int] | None = None,
         sort: str = "",
         offset: int = 0,
@@ -384,6 +385,7 @@ class NodeClient:
 
         `next_page`: from the previous page; replaces all other arguments. `sort`: one of `routes.SORTS`; `-KEY` reverses it.
         `tags`: `KEY=VALUE` or `KEY`. `offset`: number of tasks to skip. `files`: the fields of `TaskFilter` about files.
+        `group`: see `TaskFilter`.
         """
         query = _query(
             limit=limit and min(limit, routes.MAX_LIMIT),
@@ -391,6 +393,7 @@ class NodeClient:
             node=node,
             tag=",".join(tags),
             q=q,
+            group=group,
             sort=sort,
         )
         query |= {name: str(value) for name, value in {**(files or {}), "offset": offset}.items() if value}
@@ -400,10 +403,10 @@ class NodeClient:
         return TaskPage(tasks, total, self._transport.next_page(response))
 
     async def each_task(
-        self, *, states: Iterable[str] = (), node: str = "", tags: Iterable[str] = (), q: str = ""
+        self, *, states: Iterable[str] = (), node: str = "", tags: Iterable[str] = (), q: str = "", group: str = ""
     ) -> AsyncIterator[TaskResource]:
         """Yield all matching tasks, requested page by page."""
-        page = await self.page(states=states, node=node, tags=tags, q=q, limit=routes.MAX_LIMIT)
+        page = await self.page(states=states, node=node, tags=tags, q=q, group=group, limit=routes.MAX_LIMIT)
         while True:
             for task in page.tasks:
                 yield task

@@ -184,6 +184,7 @@ async def bulk(request: web.Request) -> web.Response:
         MIN_SIZE,
         Parameter("stored_on", "Only completed tasks whose files this node has: its id or name.", TEXT),
         Parameter("ids", "Only tasks with these complete ids.", COMMA_LIST),
+        Parameter("group", "A group's id lists its files. `*` lists the files of all groups in their place.", TEXT),
         SORT,
         LIMIT,
         CURSOR,
@@ -207,6 +208,7 @@ async def list_tasks(request: web.Request) -> web.Response:
             file_type=query.get("file_type", ""),
             min_size=int_param(request, MIN_SIZE),
             stored_on=query.get("stored_on", ""),
+            group=query.get("group", ""),
         )
     )
     page = await services.task_query.page(

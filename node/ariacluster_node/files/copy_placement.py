@@ -40,9 +40,7 @@ def plan(
     is_delivering = task.delivery_due or task.result is None
     named = target_folders(task, folders) if is_delivering else []
     stored = stored_folders(task, folders)
-    chosen = (
-        None if ranking is None else list(folders) if task.spec.copies == ALL else ranking[: int(task.spec.copies or 0)]
-    )
+    chosen = None if ranking is None else chosen_folders(task, folders, ranking)
 
     def is_needed(copy: Copy) -> bool:
         if task.state in INACTIVE or copy.folder not in folders:
@@ -92,6 +90,11 @@ def rank_folders(state: ClusterState, group_id: str, folders: Folders, free: Map
         return name not in named, -kept, -(files.stored if kept else free).get(name, 0), name
 
     return sorted(filter(is_suitable, folders), key=rank)
+
+
+def chosen_folders(task: Task, folders: Folders, ranking: Sequence[str]) -> Sequence[str]:
+    """Return the folders that get the `copies` of a group, or of one of its files."""
+    return list(folders) if task.spec.copies == ALL else ranking[: int(task.spec.copies or 0)]
 
 
 def _for_group(task: Task, chosen: Sequence[str], stored: set[str]) -> list[str]:

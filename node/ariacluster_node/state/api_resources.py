@@ -23,7 +23,7 @@ from ariacluster_node.system.status_report import NodeView, Progress
 DEFAULT_SETTINGS = ClusterSettings()
 
 
-_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document"}
+_CONVERTED = {"urls", "priority", "options", "max_attempts", "not_before", "document", "group", "parent"}
 _COPIED = set(TaskSpec.__struct_fields__) & set(TaskResource.__struct_fields__) - _CONVERTED
 """Task options that the API shows unchanged."""
 
@@ -93,6 +93,11 @@ def task_resource(
         document=task.spec.document.kind if task.spec.document else None,
         secrets=credential_detection.secret_fields(task.spec),
     )
+
+
+def path_in_group(task: Task, group: Task) -> str:
+    """Return the name of a file with its subfolders, which tell it from others of that name."""
+    return f"{task.spec.dir}/{name_of(task)}".removeprefix(f"{group.spec.path}/").lstrip("/")
 
 
 def _file_choice(task: Task) -> str | None:

@@ -6,8 +6,8 @@ Tasks are frozen, so the versions before and after a change can be passed around
 
 import heapq
 import math
-from collections import Counter
 from collections.abc import Iterable, Iterator
+from enum import Enum, auto
 from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -16,9 +16,20 @@ import msgspec
 from sortedcontainers import SortedDict
 
 from ariacluster.domain.event_kinds import Kind
+from ariacluster.domain.file_types import file_type
 from ariacluster.domain.member import Member
 from ariacluster.domain.settings import ClusterSettings
-from ariacluster.domain.task import TRANSITIONS, CopyState, Task, TaskSpec, TaskState, spec_size
+from ariacluster.domain.task import (
+    DOWNLOADED,
+    TRANSITIONS,
+    Copy,
+    CopyJob,
+    CopyState,
+    Task,
+    TaskSpec,
+    TaskState,
+    spec_size,
+)
 from ariacluster.messages import message
 from ariacluster.protocol.resources import DayUsage
 from ariacluster_node.state.commands import Outcome, Refusal
@@ -68,46 +79,147 @@ class Change(NamedTuple):
     after: Task | None
 
 
-class GroupFiles:
-    """The tasks of a group's files, and their totals."""
+class TaskList:
+    """Ids of tasks by `seq`: all, and those in each state."""
 
     def __init__(self) -> None:
         self.ids: SortedDict[int, str] = SortedDict()
-        """By `seq`."""
+        self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
+
+    @property
+    def states(self) -> dict[TaskState, int]:
+        return {state: len(ids) for state, ids in self.by_state.items()}
+
+    def first(self, state: TaskState) -> str:
+        """Return the id of the oldest task in this state; empty if there is none."""
+        return next(iter(self.by_state[state].values()), "")
+
+    def add(self, task: Task) -> None:
+        self.ids[task.seq] = self.by_state[task.state][task.seq] = task.id
+
+    def remove(self, task: Task) -> None:
+        del self.ids[task.seq], self.by_state[task.state][task.seq]
+
+    def update(self, before: Task, after: Task) -> None:
+        """Follow a change that keeps the task's spec."""
+        if before.state is not after.state:
+            self.by_state[after.state][after.seq] = self.by_state[before.state].pop(before.seq)
+
+
+class CopyFlag(Enum):
+    """A fact about the copy of one file that its group shows."""
+
+    JOB = auto()
+    CANCELABLE = auto()
+    ERROR = auto()
+    DAMAGED = auto()
+    AWAY = auto()
+    VERIFY = auto()
+    LEFT_OUT = auto()
+
+
+def _flags_of(copy: Copy) -> list[CopyFlag]:
+    facts = (
+        (CopyFlag.JOB, copy.job),
+        (CopyFlag.CANCELABLE, copy.job >= CopyJob.USER),
+        (CopyFlag.ERROR, copy.job and copy.error),
+        (CopyFlag.DAMAGED, copy.state is CopyState.DAMAGED),
+        (CopyFlag.AWAY, copy.state is CopyState.AWAY),
+        (CopyFlag.VERIFY, copy.verify),
+        (CopyFlag.LEFT_OUT, copy.left_out),
+    )
+    return [flag for flag, applies in facts if applies]
+
+
+class GroupFiles(TaskList):
+    """The tasks of a group's files, and their totals."""
+
+    def __init__(self) -> None:
+        super().__init__()
         self.by_path: dict[str, str] = {}
         """Ids of the listed files by `TaskSpec.path`."""
-        self.states: Counter[TaskState] = Counter()
-        self.total_bytes = self.downloaded_bytes = self.unsized_count = 0
+        self.total_bytes = self.downloaded_bytes = self.recorded_bytes = self.unsized_count = 0
         self.stored: dict[str, int] = {}
         """The number of intact copies in each folder."""
         self.kept: dict[str, int] = {}
         """The number of files that each folder keeps or is getting, without those that only pass through it."""
+        self.bytes_by_folder: dict[str, int] = {}
+        self.bytes_by_type: dict[str, int] = {}
+        self.assigned: dict[str, int] = {}
+        """The number of files that each node works on."""
+        self.copy_rules: dict[str, int] = {}
+        """The number of files with each value of `copies`, which a user can change for a single file."""
+        self.flagged: dict[tuple[str, CopyFlag], set[str]] = {}
+        """Ids by a folder, and a flag of their copy in it."""
+
+    @property
+    def downloaded_count(self) -> int:
+        return sum(len(self.by_state[state]) for state in DOWNLOADED)
+
+    @property
+    def file_type(self) -> str:
+        """The type that most downloaded bytes have."""
+        return max(sorted(self.bytes_by_type), key=self.bytes_by_type.__getitem__, default="other")
+
+    def count_in(self, folder: str) -> int:
+        """Return the number of files that a folder has, even if its disk is not mounted."""
+        return self.stored.get(folder, 0) + len(self.flagged.get((folder, CopyFlag.AWAY), ()))
+
+    def example(self, folder: str, *flags: CopyFlag) -> str:
+        """Return the id of a file whose copy in the folder has one of the flags, preferably the first; empty if none has."""
+        return next((task_id for flag in flags for task_id in self.flagged.get((folder, flag), ())), "")
 
     def add(self, task: Task) -> None:
-        self.ids[task.seq] = task.id
+        super().add(task)
         if task.spec.listed:
             self.by_path[task.spec.path] = task.id
-        self.count(task, 1)
+        _count(self.copy_rules, str(task.spec.copies), 1)
+        self._count(task, 1)
 
     def remove(self, task: Task) -> None:
-        del self.ids[task.seq]
+        super().remove(task)
         if self.by_path.get(task.spec.path) == task.id:
             del self.by_path[task.spec.path]
-        self.count(task, -1)
+        _count(self.copy_rules, str(task.spec.copies), -1)
+        self._count(task, -1)
 
-    def count(self, task: Task, sign: int) -> None:
+    def update(self, before: Task, after: Task) -> None:
+        super().update(before, after)
+        self._count(before, -1)
+        self._count(after, 1)
+
+    def _count(self, task: Task, sign: int) -> None:
         """Add the task to the totals, or with a `sign` of -1 subtract it."""
-        self.states[task.state] += sign
-        self.total_bytes += sign * (task.result.total_bytes if task.result else task.size)
-        if task.result:
-            self.downloaded_bytes += sign * task.result.total_bytes
-        elif not task.size and (task.spec.listed is None or task.spec.listed.size is None):
-            self.unsized_count += sign
+        size = sign * (task.result.total_bytes if task.result else task.size)
+        self.total_bytes += size
+        self.recorded_bytes += sign * recorded_bytes(task)
+        self.unsized_count += sign * is_unsized(task)
+        if kind := file_type(task):
+            self.downloaded_bytes += size
+            _count(self.bytes_by_type, kind, size)
+        if node := task.assigned_to:
+            _count(self.assigned, node, sign)
         for copy in task.copies:
             if copy.state is CopyState.STORED:
                 _count(self.stored, copy.folder, sign)
+            if copy.state not in (CopyState.WANTED, CopyState.DAMAGED):
+                _count(self.bytes_by_folder, copy.folder, size)
             if not copy.is_passing:
                 _count(self.kept, copy.folder, sign)
+            for flag in _flags_of(copy):
+                ids = self.flagged.setdefault((copy.folder, flag), set())
+                (ids.add if sign > 0 else ids.discard)(task.id)
+                if not ids:
+                    del self.flagged[copy.folder, flag]
+
+
+def recorded_bytes(task: Task) -> int:
+    """Return the downloaded bytes that the log knows of."""
+    return task.result.total_bytes if task.result else task.checkpoint.completed if task.checkpoint else 0
+
+
+def is_unsized(task: Task) -> bool:
+    return not (task.result or task.size) and (task.spec.listed is None or task.spec.listed.size is None)
 
 
 class ClusterState:
@@ -168,7 +280,9 @@ class ClusterState:
         self.by_state: dict[TaskState, SortedDict[int, str]] = {state: SortedDict() for state in TaskState}
         self.order: SortedDict[int, str] = SortedDict()
         self.groups: dict[str, GroupFiles] = {}
-        """By the group's id. In a merge, files may arrive before their group. Groups are in no index but this and `order`."""
+        """By the group's id. In a merge, files may arrive before their group. Only `order` and `rows` have groups, too."""
+        self.rows = TaskList()
+        """The tasks that lists show: groups, and downloads outside of them."""
         self._assigned: dict[str, set[str]] = {}
         self._idle: dict[str, SortedDict[QueueKey, str]] = {}
         self._expected: dict[str, int] = {}
@@ -438,22 +552,20 @@ class ClusterState:
         if before.spec is not after.spec:
             self._leave_group(before)
             self._join_group(after)
-        elif after.spec.parent and not after.is_group:
-            self.groups[after.spec.parent].count(before, -1)
-            self.groups[after.spec.parent].count(after, 1)
+        else:
+            self._list_of(after).update(before, after)
+
+    def _list_of(self, task: Task) -> TaskList:
+        return self.groups[task.spec.parent] if task.spec.parent and not task.is_group else self.rows
 
     def _join_group(self, task: Task) -> None:
         if task.group_id and task.group_id not in self.groups:
             self.groups[task.group_id] = GroupFiles()
-        if task.group_id and not task.is_group:
-            self.groups[task.group_id].add(task)
+        self._list_of(task).add(task)
 
     def _leave_group(self, task: Task) -> None:
-        if (files := self.groups.get(task.group_id)) is None:
-            return
-        if not task.is_group:
-            files.remove(task)
-        if not files.ids and task.group_id not in self.tasks:
+        self._list_of(task).remove(task)
+        if (files := self.groups.get(task.group_id)) and not files.ids and task.group_id not in self.tasks:
             del self.groups[task.group_id]
 
     def _update_links(self, before: Task, after: Task) -> None:

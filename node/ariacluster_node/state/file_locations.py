@@ -64,7 +64,10 @@ def has_nothing_to_deliver(task: Task, folders: Folders) -> bool:
 
 
 def has_duties(task: Task, now: int) -> bool:
-    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link. `now` in ms."""
+    """Return whether removing the task would end a delivery, a move, the upkeep of its copies, or a share link, or take a
+    file out of its group. `now` in ms."""
+    if task.spec.parent:
+        return True
     if not any(copy.state is not CopyState.WANTED for copy in task.copies):
         return False
     is_moving = task.delivery_due or any(copy.job or copy.surplus for copy in task.copies)

@@ -24,13 +24,18 @@ from ariacluster_node.state.commands import (
     Submit,
 )
 from ariacluster_node.state.file_locations import folders_of, required_folders
+from ariacluster_node.state.task_events import KIND_BY_STATE
 
 INTERRUPTED = "group.interrupted"
 """The reason of a group that was left open."""
 
 CHANGED = Refusal("conflict", "group.changed")
 
-_EVENTS = {TaskState.COMPLETED: Kind.TASK_COMPLETED, TaskState.FAILED: Kind.TASK_FAILED}
+_KIND_BY_OLD_STATE = {
+    TaskState.PAUSED: Kind.TASK_RESUMED,
+    TaskState.FAILED: Kind.TASK_RETRIED,
+    TaskState.CANCELED: Kind.TASK_RETRIED,
+}
 
 
 def refuse_submit(state: ClusterState, command: Submit) -> Outcome:
@@ -91,6 +96,8 @@ def _update(state: ClusterState, group: Task, removed_files: int, at: int, with_
     files = state.groups[group.id]
     if 0 < group.expected_files <= removed_files and not files.ids:
         state.drop(group)
+        if with_events:
+            state.note(Kind.TASK_REMOVED, task=group)
         return
     expected = group.expected_files and max(1, group.expected_files - removed_files)
     updated = replace(group, expected_files=expected, size=min(files.total_bytes, 2**62))
@@ -99,8 +106,19 @@ def _update(state: ClusterState, group: Task, removed_files: int, at: int, with_
     new_state, reason = _state_of(updated, files)
     if (updated := replace(updated, state=new_state, reason=reason)) != group:
         state.put(replace(updated, updated_at=at))
-    if with_events and new_state is not group.state and new_state in _EVENTS:
-        state.note(_EVENTS[new_state], detail=reason, task=updated)
+    if with_events and new_state is not group.state:
+        _note_change(state, group.state, updated)
+
+
+def _note_change(state: ClusterState, old_state: TaskState, group: Task) -> None:
+    if group.state is TaskState.COMPLETED:
+        folders = folders_of(state.members)
+        node = next((folders[folder].keeper(group).id for folder in destinations_of(state, group)), "")
+        state.note(Kind.TASK_COMPLETED, node, group.spec.deliver_to or "", task=group)
+    elif group.state in KIND_BY_STATE:
+        state.note(KIND_BY_STATE[group.state], detail=group.reason, task=group)
+    elif old_state in _KIND_BY_OLD_STATE and group.expected_files:
+        state.note(_KIND_BY_OLD_STATE[old_state], task=group)
 
 
 def _state_of(group: Task, files: GroupFiles) -> tuple[TaskState, str]:

@@ -16,18 +16,16 @@ from ariacluster.time_zones import to_datetime
 from ariacluster.units import format_size
 from ariacluster_node.cluster.node_liveness import NodeStatuses
 from ariacluster_node.files.copy_placement import folder_to_leave
-from ariacluster_node.files.copy_resources import CopyResources
 from ariacluster_node.scheduler import decisions, placement
-from ariacluster_node.scheduler.stalled_downloads import stall_reason
-from ariacluster_node.state.api_resources import can_keep, task_resource
+from ariacluster_node.state.api_resources import can_keep
 from ariacluster_node.state.commands import Cancel, Move, Pause, Remove, Resume, Retry, StopSeeding, Verify, WantCopy
 from ariacluster_node.state.file_locations import copies_with_files, folders_of
 from ariacluster_node.state.origin_servers import allowed_connections
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.concurrency import in_turns
-from ariacluster_node.system.status_report import Progress
 from ariacluster_node.tasks.group_actions import GroupActions
+from ariacluster_node.tasks.resources import TaskResources
 from ariacluster_node.tasks.submit import Submissions
 
 ACTIONS: dict[str, type[Pause | Resume | Retry | Cancel | Verify | StopSeeding]] = {
@@ -216,9 +214,7 @@ class TaskActions:
 
     def resources(self, tasks: Iterable[Task]) -> Iterator[TaskResource]:
         """Return the tasks as API resources, each created when it is read."""
-        names, candidates = self._names(), self._candidates()
-        copies = CopyResources(self._replica.state, candidates, self._clock.now())
-        return (self._resource(task, names, candidates, copies) for task in tasks)
+        return map(TaskResources(self._replica, self._node_status, self._clock.now()).describe, tasks)
 
     # -- inside -------------------------------------------------------------------------------------------------
 
@@ -267,37 +263,6 @@ class TaskActions:
 
     def _reachable(self, node: str | None) -> bool:
         return node in self._replica.state.members and self._node_status.view(node).online
-
-    def _resource(
-        self, task: Task, names: dict[str, str], candidates: list[placement.Candidate], copies: CopyResources
-    ) -> TaskResource:
-        state, progress = self._replica.state, self._node_status.last_progress(task)
-        reason, fields = copies.describe(task)
-        resource = task_resource(
-            task, progress, names, reason or self._reason(task, progress, candidates), state.settings
-        )
-        if task.id in self._replica.unsynced:
-            fields["unsynced"] = True
-        return msgspec.structs.replace(resource, **fields) if fields else resource
-
-    def _reason(self, task: Task, progress: Progress | None, candidates: list[placement.Candidate]) -> str:
-        """Say why a task waits or stalls, or that it seeds; otherwise, return the reason in the log."""
-        if task.state is TaskState.PENDING:
-            if self._replica.standalone and not self._replica.decides_alone(task.id):
-                return "waiting.cluster"
-            return placement.explain(self._replica.state, task, candidates, self._clock.now())
-        if task.seeding:
-            code = "seeding.active" if progress else "seeding.waiting"
-            uploaded = format_size(max(task.uploaded, progress.uploaded if progress else 0))
-            return message(code if task.seeder else "seeding.paused", size=uploaded)
-        if task.state is TaskState.DOWNLOADING and progress and progress.stalled_for:
-            return stall_reason(60 * progress.stalled_for, progress.connections)
-        if (node := task.assigned_to) and (problem := next((c.problem for c in candidates if c.id == node), "")):
-            return message("waiting.node", problem=problem)
-        return task.reason
-
-    def _names(self) -> dict[str, str]:
-        return {member.id: member.name for member in self._replica.state.members.values()}
 
     def _candidates(self) -> list[placement.Candidate]:
         return decisions.candidates(self._replica.state, self._node_status.views())

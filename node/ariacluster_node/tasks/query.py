@@ -4,6 +4,8 @@ Following the pages shows no task twice and skips none that existed throughout. 
 position that is valid on every node. Other orders change while the client reads, so this node keeps a snapshot of the
 order; the tasks on a page are always current.
 
+A list has one row per group, unless its `Scope` asks for files. Only a search reads the files of groups for such a list.
+
 The indexes for sorting and searching are built on first use, follow the changes of the state, and are dropped when unused.
 They identify a task by its sequence number, which never changes. Long operations run in small chunks, so that they don't
 block the event loop.
@@ -14,27 +16,29 @@ import secrets
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from functools import partial
+from itertools import chain, filterfalse, islice
 from typing import Generic, NamedTuple, TypeVar
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict, SortedList
 
 from ariacluster.domain.errors import Conflict, InvalidInput
 from ariacluster.domain.file_types import FILE_TYPES, file_type
-from ariacluster.domain.task import Task, TaskState, name_of
+from ariacluster.domain.task import DOWNLOADED, Task, TaskState, name_of
 from ariacluster.protocol.requests import TaskFilter
 from ariacluster.protocol.resources import TaskResource
 from ariacluster.protocol.routes import SORTS
 from ariacluster_node.cluster.node_actions import NodeActions
 from ariacluster_node.cluster.node_liveness import NodeStatuses
-from ariacluster_node.state.cluster_state import Change
-from ariacluster_node.state.file_locations import HAS_FILES, folders_of
+from ariacluster_node.state.cluster_state import Change, ClusterState, GroupFiles, TaskList
+from ariacluster_node.state.file_locations import HAS_FILES, folders_of, target_folders
 from ariacluster_node.state.replica import Replica
 from ariacluster_node.state.state_machine import ApplyResult
 from ariacluster_node.system.clock import Clock
 from ariacluster_node.system.credential_detection import redact_url
 from ariacluster_node.system.response_budget import fitting
 from ariacluster_node.tasks.actions import TaskActions
+from ariacluster_node.tasks.group_progress import GroupProgress
 
 CHUNK_SIZE = 500
 """Tasks indexed before the event loop continues with other work: about 3 ms."""
@@ -44,6 +48,9 @@ SCAN_CHUNK_SIZE = 8_192
 
 KEEP_S = 600.0
 """Seconds to keep an unused index: it takes about 20 MB with 100,000 tasks and slows down each change a little."""
+
+MAX_SORT_INDEXES = 16
+"""Sort indexes kept at a time. Every group can have its own, and each of them looks at every change."""
 
 MAX_SNAPSHOTS = 32
 """Snapshots kept at a time: 0.8 MB each with 100,000 tasks."""
@@ -67,6 +74,36 @@ Key = tuple[str, int] | tuple[int, int]
 K = TypeVar("K", bound=Key)
 
 
+class Scope(NamedTuple):
+    """The tasks that a list chooses from. `parent`: the group that they belong to; empty for none, None for any."""
+
+    parent: str | None
+    with_groups: bool = True
+
+    def has(self, task: Task) -> bool:
+        return self.parent in (None, task.spec.parent) and (self.with_groups or not task.is_group)
+
+    def index(self, state: ClusterState, task_state: TaskState | None = None) -> "SortedDict[int, str]":
+        """Return the ids by sequence number. For `DOWNLOADS` in any state, they include the groups; `seqs` doesn't."""
+        if self.parent is None:
+            return state.by_state[task_state] if task_state else state.order
+        tasks = (state.groups.get(self.parent) or TaskList()) if self.parent else state.rows
+        return tasks.by_state[task_state] if task_state else tasks.ids
+
+    def seqs(self, state: ClusterState, task_state: TaskState | None = None) -> list[int]:
+        """Return the sequence numbers in ascending order."""
+        found = list(self.index(state, task_state))
+        if self == DOWNLOADS and not task_state:
+            groups = {group.seq for group in state.all_groups()}
+            return list(filterfalse(groups.__contains__, found))
+        if self == EVERYTHING and task_state:
+            return sorted(found + [group.seq for group in state.all_groups() if group.state is task_state])
+        return found
+
+
+ROWS, DOWNLOADS, EVERYTHING = Scope(""), Scope(None, with_groups=False), Scope(None)
+
+
 class FileSelector(NamedTuple):
     """Conditions on the files of a completed task. `folder`: the id of one that must have a copy."""
 
@@ -74,7 +111,14 @@ class FileSelector(NamedTuple):
     min_size: int
     folder: str
 
-    def fits(self, task: Task) -> bool:
+    def fits(self, task: Task, files: GroupFiles | None) -> bool:
+        if files:
+            return (
+                task.state in DOWNLOADED
+                and task.size >= self.min_size
+                and self.type in ("", files.file_type)
+                and (not self.folder or files.count_in(self.folder) > 0)
+            )
         return (
             task.result is not None
             and task.result.total_bytes >= self.min_size
@@ -84,12 +128,15 @@ class FileSelector(NamedTuple):
 
 
 class NodeSelector(NamedTuple):
-    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there."""
+    """A node and its folder, by id. A task is on its downloader until its files have been delivered or moved from there.
+    A group is on all nodes that download or keep files of it."""
 
     id: str
     folder: str
 
-    def fits(self, task: Task) -> bool:
+    def fits(self, task: Task, files: GroupFiles | None) -> bool:
+        if files:
+            return self.id in files.assigned or self.folder in files.kept
         return folder == self.folder if (folder := _moved_to(task)) else task.node == self.id
 
 
@@ -109,6 +156,7 @@ class TaskSelector(NamedTuple):
     tags: frozenset[tuple[str, str | None]] = frozenset()
     q: str = ""
     files: FileSelector | None = None
+    scope: Scope = ROWS
 
     @property
     def by_state_only(self) -> bool:
@@ -117,15 +165,16 @@ class TaskSelector(NamedTuple):
 
     @property
     def selects_all(self) -> bool:
-        return self.by_state_only and not self.states
+        return self.by_state_only and not (self.states or self.scope.parent)
 
-    def fits(self, task: Task) -> bool:
-        """Return whether the task meets all conditions except `q`."""
+    def fits(self, task: Task, state: ClusterState) -> bool:
+        """Return whether the task meets all conditions except `q` and `scope`."""
+        files = state.groups.get(task.id)
         return (
             (not self.states or task.state in self.states)
-            and (self.node is None or self.node.fits(task))
+            and (self.node is None or self.node.fits(task, files))
             and all(key in task.spec.tags and value in (None, task.spec.tags[key]) for key, value in self.tags)
-            and (self.files is None or self.files.fits(task))
+            and (self.files is None or self.files.fits(task, files))
             and (not self.ids or task.id in self.ids)
         )
 
@@ -183,7 +232,17 @@ class TaskQuery:
             tags=frozenset(map(_parse_tag, request.tag)),
             q=_parse_words(request.q),
             files=self._file_selector(request) if request.file_type or request.min_size or request.stored_on else None,
+            scope=self._scope(request),
         )
+
+    def _scope(self, request: TaskFilter) -> Scope:
+        if request.group == "*":
+            return DOWNLOADS
+        if not request.group:
+            return EVERYTHING if request.ids else ROWS
+        if not (group := self._task_actions.find(request.group)).is_group:
+            raise InvalidInput("group.no_group", id=group.id, field="group")
+        return Scope(group.id)
 
     def _file_selector(self, request: TaskFilter) -> FileSelector:
         if request.file_type not in ("", *FILE_TYPES):
@@ -230,8 +289,8 @@ class TaskQuery:
         backwards = sort.startswith("-")
         state = self._replica.state
         seqs: Sequence[int]
-        if selector.by_state_only and len(selector.states) < 2:
-            seqs = next((state.by_state[task_state] for task_state in selector.states), state.order).keys()
+        if selector.by_state_only and len(selector.states) < 2 and (selector.states or selector.scope != DOWNLOADS):
+            seqs = selector.scope.index(state, *selector.states).keys()
         else:
             seqs = await self._seqs(selector, "created")
         total = len(seqs)
@@ -276,7 +335,7 @@ class TaskQuery:
         longer match."""
         state = self._replica.state
         tasks = ((place, state.tasks[task_id]) for place, seq in enumerate(seqs) if (task_id := state.order.get(seq)))
-        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task)), limit))
+        chosen = dict(islice(((place, task) for place, task in tasks if selector.fits(task, state)), limit))
         resources = fitting(self._task_actions.resources(chosen.values()))
         is_full = len(resources) < len(chosen) or len(resources) == limit
         return resources, list(chosen)[len(resources) - 1] + 1 if is_full else len(seqs)
@@ -288,7 +347,7 @@ class TaskQuery:
         modified."""
         if selector.ids and sort == "created":
             tasks = self._replica.state.tasks
-            chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) is not None}
+            chosen = {task.seq for i in selector.ids if (task := tasks.get(i)) and selector.scope.has(task)}
             return array("Q", await self._filter(selector, sorted(chosen)))
         cache_key, now = (selector, sort), self._clock.monotonic()
         cached = self._cache.get(cache_key)
@@ -297,10 +356,9 @@ class TaskQuery:
             return cached.seqs
         version = self._task_index.version
         if sort == "created" and selector.states:
-            by_state = self._replica.state.by_state
-            seqs = sorted(seq for state in selector.states for seq in by_state[state])
+            seqs = sorted(chain.from_iterable(selector.scope.seqs(self._replica.state, one) for one in selector.states))
         else:
-            seqs = await self._task_index.sorted_by(sort.removeprefix("-"))
+            seqs = await self._task_index.sorted_by(sort.removeprefix("-"), selector.scope)
         if sort.startswith("-"):
             seqs.reverse()
         found = array("Q", await self._filter(selector, seqs))
@@ -313,30 +371,55 @@ class TaskQuery:
     async def _filter(self, selector: TaskSelector, seqs: list[int]) -> list[int]:
         """Return the matching tasks. Works in chunks, as each condition takes about 10 ms for 100,000 tasks, which would
         block the event loop."""
-        if selector.selects_all:
+        if selector.by_state_only and not selector.states:
             return seqs
         texts = await self._task_index.search_texts() if selector.q else {}
+        groups = (
+            await self._groups_with_file(selector.q, texts)
+            if selector.q and selector.scope in (ROWS, EVERYTHING)
+            else set()
+        )
         found: list[int] = []
         for chunk in _chunks(seqs, SCAN_CHUNK_SIZE):
-            found += self._filter_chunk(selector, chunk, texts)
+            matches = _search(selector.q, chunk, texts)
+            found += self._filter_chunk(
+                selector, list(filter(groups.union(matches).__contains__, chunk)) if groups else matches
+            )
             await asyncio.sleep(0)
         return found
 
-    def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
+    async def _groups_with_file(self, words: str, texts: dict[int, str]) -> set[int]:
+        """Return the sequence numbers of the groups in which a search finds a file."""
+        found = set()
+        for group in self._replica.state.all_groups():
+            for chunk in _chunks(Scope(group.id).seqs(self._replica.state), SCAN_CHUNK_SIZE):
+                await asyncio.sleep(0)
+                if _search(words, chunk, texts):
+                    found.add(group.seq)
+                    break
+        return found
+
+    def _filter_chunk(self, selector: TaskSelector, chunk: Sequence[int]) -> Sequence[int]:
         state = self._replica.state
         order, by_id = state.order, state.tasks
-        for word in selector.q.split():  # a pass per word is much faster than `all` per task
-            chunk = [seq for seq in chunk if word in texts.get(seq, "")]
         if not (selector.states or selector.node or selector.tags or selector.ids or selector.files):
             return chunk
         tasks = [by_id[task_id] for seq in chunk if (task_id := order.get(seq))]
         if selector.states:
             tasks = [task for task in tasks if task.state in selector.states]
         if selector.node:
-            tasks = [task for task in tasks if selector.node.fits(task)]
+            tasks = [task for task in tasks if selector.node.fits(task, state.groups.get(task.id))]
         return [
-            task.seq for task in tasks if not (selector.tags or selector.ids or selector.files) or selector.fits(task)
+            task.seq
+            for task in tasks
+            if not (selector.tags or selector.ids or selector.files) or selector.fits(task, state)
         ]
+
+
+def _search(words: str, seqs: Sequence[int], texts: dict[int, str]) -> Sequence[int]:
+    for word in words.split():  # a pass per word is much faster than `all` per task
+        seqs = [seq for seq in seqs if word in texts.get(seq, "")]
+    return seqs
 
 
 def _parse_state(state: str) -> TaskState:
@@ -371,8 +454,12 @@ def _parse_cursor(cursor: str | None) -> int | None:
 # -- indexes ------------------------------------------------------------------------------------------------------
 
 
+def _full_name(task: Task) -> str:
+    return f"{task.spec.dir}/{name_of(task)}" if task.spec.parent else name_of(task)
+
+
 def _name_key(task: Task) -> Key:
-    return (name_of(task).casefold(), task.seq)
+    return (_full_name(task).casefold(), task.seq)
 
 
 def _size_key(task: Task) -> Key:
@@ -388,12 +475,12 @@ def _updated_key(task: Task) -> Key:
 
 
 def _tag_key(task: Task) -> Key:
-    return _group_key(",".join(f"{key}={value}" for key, value in sorted(task.spec.tags.items())), task)
+    return _section_key(",".join(f"{key}={value}" for key, value in sorted(task.spec.tags.items())), task)
 
 
-def _group_key(group: str, task: Task) -> Key:
-    """Tasks without a group come last; in each group, the running ones come first."""
-    return (f"{not group:d}{group}\0{task.state is not TaskState.DOWNLOADING:d}", task.seq)
+def _section_key(section: str, task: Task) -> Key:
+    """Tasks without a section come last; in each section, the running ones come first."""
+    return (f"{not section:d}{section}\0{task.state is not TaskState.DOWNLOADING:d}", task.seq)
 
 
 SORT_KEYS: dict[str, Callable[[Task], Key]] = {
@@ -409,15 +496,16 @@ SORT_KEYS: dict[str, Callable[[Task], Key]] = {
 def search_text(task: Task) -> str:
     """Return the case-folded text that a search looks through, without passwords."""
     paths = (file.path for file in task.result.files) if task.result and task.result.file_count > 1 else ()
-    return "\n".join((name_of(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
+    return "\n".join((_full_name(task), task.info_hash, *paths, *map(redact_url, task.spec.urls))).casefold()
 
 
 class LazyIndex:
-    """An index over all tasks that follows changes. Tasks that change while it is being built and haven't been read yet
-    are read later in their current version."""
+    """An index over the tasks of a scope that follows changes. Tasks that change while it is being built and haven't been
+    read yet are read later in their current version."""
 
-    def __init__(self, replica: Replica, clock: Clock) -> None:
+    def __init__(self, replica: Replica, clock: Clock, scope: Scope = EVERYTHING) -> None:
         self._replica = replica
+        self._scope = scope
         self._clock = clock
         self._building = asyncio.Lock()
         self._generation = 0  # number of times the state was replaced
@@ -444,7 +532,7 @@ class LazyIndex:
 
     async def _build(self) -> None:
         generation, state = self._generation, self._replica.state
-        for chunk in _chunks(list(state.order), CHUNK_SIZE):
+        for chunk in _chunks(self._scope.seqs(state), CHUNK_SIZE):
             for seq in chunk:
                 if (task_id := state.order.get(seq)) is not None:
                     self.read(state.tasks[task_id])
@@ -478,9 +566,10 @@ class SortIndex(LazyIndex, Generic[K]):
         clock: Clock,
         key: Callable[[Task], K],
         condition: Callable[[Task], bool] = lambda task: True,
+        scope: Scope = DOWNLOADS,
     ) -> None:
-        super().__init__(replica, clock)
-        self._condition = condition
+        super().__init__(replica, clock, scope)
+        self._condition: Callable[[Task], bool] = lambda task: scope.has(task) and condition(task)
         self._key = key
         self._sorted: SortedList[K] = SortedList()
 
@@ -547,35 +636,37 @@ class TaskIndex:
     def __init__(self, replica: Replica, node_status: NodeStatuses, clock: Clock) -> None:
         self._replica = replica
         self._node_status = node_status
-        self._orders = {name: SortIndex(replica, clock, key) for name, key in SORT_KEYS.items()}
+        self._clock = clock
+        self._orders: dict[tuple[Scope, str], SortIndex[Key]] = {}
+        """The least recently used first."""
         self._folders = folders_of(replica.state.members)
-        self._orders["node"] = SortIndex(replica, clock, self._node_key)
         self._search = SearchIndex(replica, clock)
         self.version = 0
         """Increases with every change of the state."""
         replica.watch(self._on_applied)
 
-    async def sorted_by(self, sort: str) -> list[int]:
+    async def sorted_by(self, sort: str, scope: Scope = ROWS) -> list[int]:
         """Return all sequence numbers sorted by one of `routes.SORTS`, ascending; equal ones in order of submission."""
-        state = self._replica.state
+        seqs = partial(scope.seqs, self._replica.state)
         match sort:
             case "created":
-                return list(state.order)
+                return seqs()
             case "status":
-                return list(chain.from_iterable(state.by_state[task_state] for task_state in TaskState))
+                return list(chain.from_iterable(map(seqs, TaskState)))
             case "active":
-                running = [*state.by_state[TaskState.DELIVERING], *state.by_state[TaskState.DOWNLOADING]]
-                return await self._sorted_by_value({}, running)
+                return await _sorted_by_value(seqs(), {}, seqs(TaskState.DELIVERING) + seqs(TaskState.DOWNLOADING))
             case "speed":
-                return await self._sorted_by_value(
-                    {seq: speed for seq, (speed, _) in self._running().items() if speed}, ()
-                )
+                speeds = {seq: speed for seq, (speed, _) in self._running(scope).items() if speed}
+                return await _sorted_by_value(seqs(), speeds, ())
             case "progress":
-                done = [*state.by_state[TaskState.DELIVERING], *state.by_state[TaskState.COMPLETED]]
-                return await self._sorted_by_value(
-                    {seq: share for seq, (_, share) in self._running().items() if share}, done
-                )
-        return await self._orders[sort].seqs()
+                shares = {seq: share for seq, (_, share) in self._running(scope).items() if share}
+                return await _sorted_by_value(seqs(), shares, seqs(TaskState.DELIVERING) + seqs(TaskState.COMPLETED))
+        key = self._node_key if sort == "node" else SORT_KEYS[sort]
+        order = self._orders.pop((scope, sort), None) or SortIndex(self._replica, self._clock, key, scope=scope)
+        self._orders[scope, sort] = order
+        if len(self._orders) > MAX_SORT_INDEXES:
+            del self._orders[next(iter(self._orders))]
+        return await order.seqs()
 
     async def search_texts(self) -> dict[int, str]:
         """Return the search texts by sequence number. The dict follows the state while it is read, so a task may be
@@ -583,40 +674,50 @@ class TaskIndex:
         await self._search.ready()
         return self._search.by_seq
 
-    def _running(self) -> dict[int, tuple[int, float]]:
-        """Return speed and completed share of the tasks that nodes report."""
-        tasks = self._replica.state.tasks
-        return {
+    def _running(self, scope: Scope) -> dict[int, tuple[int, float]]:
+        """Return speed and completed share of the tasks that nodes report, and of unfinished groups."""
+        state = self._replica.state
+        tasks, totals = state.tasks, GroupProgress(state, self._node_status)
+        groups = {
+            one.seq: totals.of(one) for one in state.all_groups() if scope.has(one) and one.state not in DOWNLOADED
+        }
+        return {seq: (one.download_speed, one.progress / 100) for seq, one in groups.items()} | {
             task.seq: (progress.speed if task.state is TaskState.DOWNLOADING else 0, progress.completed / total)
             for node, (report, _) in self._node_status.reports().items()
             for task_id, progress in report.tasks.items()
             if (task := tasks.get(task_id)) is not None
             and (task.node, task.attempt) == (node, progress.attempt)
             and task.result is None
+            and scope.has(task)
             and (total := progress.total or task.size or 1)
         }
-
-    async def _sorted_by_value(self, values: dict[int, int] | dict[int, float], last: Sequence[int]) -> list[int]:
-        """Return the tasks without a value, then those with one sorted by it, then `last`."""
-        excluded = values.keys() | set(last)
-        found: list[int] = []
-        for chunk in _chunks(list(self._replica.state.order), SCAN_CHUNK_SIZE):
-            found += [seq for seq in chunk if seq not in excluded]
-            await asyncio.sleep(0)
-        return [*found, *sorted(values, key=lambda seq: (values[seq], seq)), *last]
 
     def _on_applied(self, applied: ApplyResult | None) -> None:
         self.version += 1
         self._search.follow(applied)
-        for order in self._orders.values():
-            order.follow(applied)
-        if applied is None or applied.members_changed:
+        members_changed = applied is None or applied.members_changed
+        if members_changed:
             self._folders = folders_of(self._replica.state.members)
-            self._orders["node"].follow(None)
+        for (_, sort), order in self._orders.items():
+            order.follow(None if members_changed and sort == "node" else applied)
 
     def _node_key(self, task: Task) -> Key:
         node = folder.members[0].id if (folder := self._folders.get(_moved_to(task))) else task.node
-        return _group_key("" if task.state is TaskState.PENDING else node or "", task)
+        if task.is_group and task.state in DOWNLOADED:
+            node = next((self._folders[one].members[0].id for one in target_folders(task, self._folders)), None)
+        return _section_key("" if task.state is TaskState.PENDING else node or "", task)
+
+
+async def _sorted_by_value(
+    seqs: list[int], values: dict[int, int] | dict[int, float], last: Sequence[int]
+) -> list[int]:
+    """Return the tasks without a value, then those with one sorted by it, then `last`."""
+    excluded = values.keys() | set(last)
+    found: list[int] = []
+    for chunk in _chunks(seqs, SCAN_CHUNK_SIZE):
+        found += [seq for seq in chunk if seq not in excluded]
+        await asyncio.sleep(0)
+    return [*found, *sorted(values, key=lambda seq: (values[seq], seq)), *last]
 
 
 def _chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:

@@ -105,6 +105,7 @@ def derived(state: ClusterState) -> dict[str, object]:
     return {
         "by_state": {task_state.value: dict(found) for task_state, found in state.by_state.items()},
         "order": dict(state.order),
+        "rows": {task_state.value: dict(found) for task_state, found in state.rows.by_state.items()},
         "torrents": {info_hash: sorted(ids) for info_hash, ids in state.torrents.items()},
         "watched": sorted(state.watched),
         "assigned": {node: sorted(ids) for node, ids in state._assigned.items()},
